@@ -23,6 +23,7 @@ topics![
     "nodes",
     "settings",
     "using-settings",
+    "notifications",
     "rights",
     "when-something-fails",
     "monitoring",

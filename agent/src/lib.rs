@@ -28,6 +28,7 @@ pub mod mesh;
 pub mod monitoring;
 pub mod node;
 pub mod notices;
+pub mod outside;
 pub mod repeats;
 pub mod replica;
 pub mod resolver;

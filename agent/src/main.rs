@@ -19,6 +19,10 @@ fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word == apply::RENDER) {
         return if apply::render_here().is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
+    if std::env::args_os().nth(1).is_some_and(|word| word == hands::PROBE) {
+        hands::probe_here();
+        return ExitCode::SUCCESS;
+    }
     cli::answer_shell(config::client_socket(None, &environment()));
     let exit = match CommandLine::read(std::env::args_os()) {
         Ok(line) => run(line),

@@ -345,6 +345,11 @@ impl<'de> Visitor<'de> for KnownVisitor {
     }
 }
 
+/// A host as it stands in front of a colon: an IPv6 address gets brackets (RFC 3986, section 3.2.2).
+pub fn bracketed(host: &str) -> String {
+    if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use proptest::prelude::*;

@@ -55,8 +55,10 @@ pub enum NoticeKind {
     Joins,
     /// Programs on this node do not get what is set.
     Mirror,
-    /// A hook or a template fails on this node.
+    /// A hook, a template, a storage or another consumer of settings fails on this node.
     Consumers,
+    /// This node cannot send notifications to a target.
+    Notify,
     /// Some members do not exchange vitals with this node, since there are too many.
     Vitals,
     /// A member has been away for so long that much is kept for it.
@@ -65,7 +67,7 @@ pub enum NoticeKind {
 
 impl NoticeKind {
     /// All kinds, the gravest first.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Copy,
         Self::Ended,
         Self::Removal,
@@ -83,6 +85,7 @@ impl NoticeKind {
         Self::Joins,
         Self::Mirror,
         Self::Consumers,
+        Self::Notify,
         Self::Vitals,
         Self::Away,
     ];
@@ -107,6 +110,7 @@ impl NoticeKind {
             Self::Joins => "joins",
             Self::Mirror => "mirror",
             Self::Consumers => "consumers",
+            Self::Notify => "notify",
             Self::Vitals => "vitals",
             Self::Away => "away",
         }
@@ -131,7 +135,8 @@ impl NoticeKind {
             Self::Name => "nothing is wrong with this node's name any more",
             Self::Joins => "nothing keeps this node from joining any more",
             Self::Mirror => "programs on this node get what is set again",
-            Self::Consumers => "no hook and no template fails on this node any more",
+            Self::Consumers => "nothing that uses settings fails on this node any more",
+            Self::Notify => "no notifications fail on this node any more",
             Self::Vitals => "all members exchange vitals with this node again",
             Self::Away => "nothing is kept any more for a member that is away",
         }

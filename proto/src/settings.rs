@@ -5,6 +5,7 @@
 //! first segment is no section is free: it may hold anything.
 
 mod check;
+mod condition;
 mod fault;
 mod form;
 mod own;
@@ -16,13 +17,14 @@ mod stored;
 use serde_json::Value;
 
 pub use check::{Fields, TYPE, faults, hardened};
+pub use condition::Condition;
 pub use fault::{Fault, Wrong};
 pub use form::Form;
 pub use own::{SCHEMA, are_all, may_hold_schema, own_faults, schema_faults, schemas_above};
 pub use references::{Reference, nodes, references, renamed, secrets_given};
 pub use schema::json_schema;
 pub use sections::SECTIONS;
-pub use stored::{for_node, for_programs, for_readers, in_force};
+pub use stored::{for_node, for_programs, for_readers, in_force, is_for, typed};
 
 /// A text in the languages of the pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

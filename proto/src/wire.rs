@@ -377,6 +377,9 @@ pub enum StreamKind {
     /// takes. No node serves this kind: the receiver stops the stream, and that shows the sender
     /// that it arrived.
     Trial,
+    /// One message about notifications on a stream of its own, one way: a
+    /// [`Dispatch`](crate::notify::Dispatch).
+    Notify,
     /// A session of anti-entropy, both ways.
     Sync,
     /// A question how often an invitation was used, both ways.
@@ -393,12 +396,13 @@ pub enum StreamKind {
 
 impl StreamKind {
     /// All kinds that this version knows.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Vitals,
         Self::Push,
         Self::Detour,
         Self::Digest,
         Self::Trial,
+        Self::Notify,
         Self::Sync,
         Self::InviteUses,
         Self::Clock,
@@ -414,6 +418,7 @@ impl StreamKind {
             Self::Detour => 3,
             Self::Digest => 4,
             Self::Trial => 5,
+            Self::Notify => 6,
             Self::Sync => 16,
             Self::InviteUses => 17,
             Self::Clock => 18,
@@ -431,6 +436,7 @@ impl StreamKind {
     pub const fn frame_bytes_max(self) -> usize {
         match self {
             Self::Vitals => 64 * 1024,
+            Self::Notify => 128 * 1024,
             Self::Digest => DIGEST_BYTES_MAX,
             Self::Push | Self::Sync | Self::Cut => sync::FRAME_BYTES_MAX,
             Self::Detour => DETOUR_BYTES_MAX,

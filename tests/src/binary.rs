@@ -47,9 +47,23 @@ fn built() -> PathBuf {
         None => panic!("{} is no folder of cargo's", folder.display()),
     };
     let target = folder.parent().expect("a profile's folder lies in the target folder");
-    let output = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+    // With the features of `cargo test --workspace`, which has built just this binary already.
+    let of: &[&str] = match profile {
+        "dev" => &["--workspace", "--test", "binary"],
+        _ => &["--package", "peerage"],
+    };
+    let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    // Cargo gave these to the test. Build scripts watch them, and would have their crates built anew.
+    for (name, _) in env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            cargo.env_remove(&name);
+        }
+    }
+    let output = cargo
         .current_dir(workspace())
-        .args(["build", "--quiet", "--package", "peerage", "--bin", "peerage"])
+        .args(["build", "--quiet", "--bin", "peerage"])
+        .args(of)
         .args(["--profile", profile, "--target-dir"])
         .arg(target)
         .output()

@@ -5,6 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
+use serde_json::Value;
+
 use crate::agent::die_with_parent;
 use crate::patience::{SOON, until};
 use crate::{Agent, command};
@@ -60,5 +62,15 @@ impl Hands {
 impl Drop for Hands {
     fn drop(&mut self) {
         self.kill();
+    }
+}
+
+impl Agent {
+    /// Why a document is not in use on this node, as `settings status` tells; null where it is.
+    pub fn why_not_in_use(&self, path: &str) -> Value {
+        let told = self.cli(&["settings", "status", path, "--json"]).exits(0).json();
+        let own = told.as_array().into_iter().flatten().find(|node| node["name"] == self.name());
+        let first = own.and_then(|own| own["uses"].get(0));
+        first.map_or("nothing uses it".into(), |one| one["why"].clone())
     }
 }

@@ -29,6 +29,7 @@ pub mod netlab;
 pub mod pages;
 pub mod patience;
 pub mod process;
+pub mod servers;
 pub mod sim;
 pub mod skip;
 pub mod soak;

@@ -27,6 +27,11 @@ pub fn own_bytes(pid: u32) -> f64 {
     field(&format!("/proc/{pid}/status"), "RssAnon:") * 1024.0
 }
 
+/// How often the main thread of a process has slept, and so was woken.
+pub fn wake_ups(pid: u32) -> f64 {
+    field(&format!("/proc/{pid}/status"), "voluntary_ctxt_switches:")
+}
+
 /// What a process has made the kernel write to disks so far, in bytes.
 pub fn written_bytes(pid: u32) -> f64 {
     field(&format!("/proc/{pid}/io"), "write_bytes:")

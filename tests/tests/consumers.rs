@@ -5,9 +5,9 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use peerage_tests::Agent;
 use peerage_tests::hands::Hands;
 use peerage_tests::patience::{LATER, SOON, until};
+use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
 /// An agent in a Data Center, with hands that list this. `DIR` stands for the agent's folder.
@@ -44,15 +44,6 @@ fn says(file: &Path, expected: &str) {
     until(&format!("{} says it", file.display()), LATER, || read(file), |now| now == expected);
 }
 
-/// Why a document is not in use on this node, as `settings status` tells; null where it is.
-fn why(agent: &Agent, path: &str) -> Value {
-    let told = agent.cli(&["settings", "status", path, "--json"]).exits(0).json();
-    match &told[0]["uses"][0] {
-        Value::Null => "nothing uses it".into(),
-        one => one["why"].clone(),
-    }
-}
-
 /// Ends a process that a command of the test left running.
 fn kill(pid: i32) {
     let pid = rustix::process::Pid::from_raw(pid).expect("it is a process");
@@ -61,7 +52,7 @@ fn kill(pid: i32) {
 
 #[track_caller]
 fn fails_with(agent: &Agent, path: &str, words: &str) {
-    let told = || why(agent, path).to_string();
+    let told = || agent.why_not_in_use(path).to_string();
     until(&format!("{path} fails with {words}"), LATER, told, |why| why.contains(words));
 }
 
@@ -77,14 +68,14 @@ fn a_hook_is_told_once_of_what_changed_and_not_again_after_a_restart() {
     let paths: String = (0..1000).map(|i| format!("shares/n{i:04}\n")).collect();
     says(&told, &format!("{paths}.\n"));
 
-    until("the run is over", SOON, || why(&agent, "shares/n0000"), Value::is_null);
+    until("the run is over", SOON, || agent.why_not_in_use("shares/n0000"), Value::is_null);
     fs::remove_file(&told).expect("it is there");
     agent.kill();
     agent.restart();
-    until("it has nothing to tell", SOON, || why(&agent, "shares/n0000"), Value::is_null);
+    until("it has nothing to tell", SOON, || agent.why_not_in_use("shares/n0000"), Value::is_null);
     agent.set("shares/n0000", json!({"size": 7}));
     says(&told, "shares/n0000\n.\n");
-    until("it is in force", SOON, || why(&agent, "shares/n0000"), Value::is_null);
+    until("it is in force", SOON, || agent.why_not_in_use("shares/n0000"), Value::is_null);
 }
 
 #[test]
@@ -111,10 +102,14 @@ fn a_template_becomes_a_file_and_what_fails_leaves_the_last_good_one() {
     assert_eq!(notice["kind"], "consumers");
     assert!(notice["message"].as_str().is_some_and(|m| m.contains("templates/web")), "{notice}");
 
+    agent.set("app/web", json!({"port": 80}));
+    until("it is as before", LATER, || agent.why_not_in_use("app/web"), Value::is_null);
+    assert_eq!(read(&agent.file("told")), ".\n", "the file never changed");
+
     agent.set("app/web", json!({"port": 81}));
     says(&file, "# pve-1\nport=81\n");
     says(&agent.file("told"), ".\n.\n");
-    until("it is in force", SOON, || why(&agent, "app/web"), Value::is_null);
+    until("it is in force", SOON, || agent.why_not_in_use("app/web"), Value::is_null);
     until(
         "nothing is told any more",
         SOON,
@@ -243,18 +238,23 @@ fn what_was_cut_off_is_done_again_by_the_next_process() {
     hands.start();
     agent.restart();
     until("it is reloaded again", LATER, || read(&began), |began| began.len() > 1);
-    until("it is in force", LATER, || why(&agent, "templates/app"), Value::is_null);
+    until("it is in force", LATER, || agent.why_not_in_use("templates/app"), Value::is_null);
 }
 
 #[test]
 fn without_hands_the_agent_says_what_is_missing_and_others_are_not_concerned() {
     let agent = Agent::start("pve-1");
     agent.create("north");
-    agent.set("hooks/here", json!({"run": "tell", "nodes": ["pve-1"]}));
+    agent.set("hooks/here", json!({"run": "tell", "paths": ["hooks"], "nodes": ["pve-1"]}));
     fails_with(&agent, "hooks/here", "systemctl enable --now peerage-hands.socket");
+    agent.set("storage/local", json!({"type": "dir", "path": "/mnt/local"}));
+    fails_with(&agent, "storage/local", "systemctl enable --now peerage-hands.socket");
+    let _hands = Hands::beside(&agent, "");
+    agent.set("time", json!({"servers": ["10.0.0.1"]}));
+    fails_with(&agent, "time", "root turns it on with [follow.time]");
     agent.set("hooks/here", json!({"disable": true}));
     let is_off = |why: &Value| why == "nothing uses it";
-    until("it is off", SOON, || why(&agent, "hooks/here"), is_off);
+    until("it is off", SOON, || agent.why_not_in_use("hooks/here"), is_off);
     until(
         "nothing is told any more",
         SOON,
@@ -291,7 +291,7 @@ fn a_host_follows_names_time_and_trust_where_root_turned_that_on() {
     until("the names are there", LATER, || read(&hosts), says_all);
     says(&trusted.join("peerage-corp.crt"), certificate);
     says(&agent.file("time/sources"), "server 10.0.0.1 iburst prefer\n");
-    until("it is in force", SOON, || why(&agent, "trust/corp"), Value::is_null);
+    until("it is in force", SOON, || agent.why_not_in_use("trust/corp"), Value::is_null);
     fs::write(trusted.join("own.crt"), certificate).expect("it can be written");
 
     for path in ["trust/old", "hosts", "time"] {
@@ -302,4 +302,54 @@ fn a_host_follows_names_time_and_trust_where_root_turned_that_on() {
     until("what is gone is taken away", LATER, left, |left| !left);
     let ran = "peerage-corp.crt\npeerage-old.crt\nown.crt\npeerage-corp.crt\n";
     says(&agent.file("ran"), ran);
+}
+
+#[test]
+fn a_template_that_fails_on_one_node_of_ten_keeps_its_file_there_and_the_node_is_named() {
+    let fleet = Fleet::found(10);
+    let list =
+        format!("{CONF}[command.check]\nrun = ['sh', '-c', '! test -e DIR/broken', '{{file}}']\n");
+    let _hands =
+        Vec::from_iter(fleet.iter().map(|agent| Hands::beside(agent, &about(agent, &list))));
+    fleet[0].set("app/web", json!({"port": 80}));
+    // These nodes share one file system, so each needs a document for its own file.
+    for agent in fleet.iter() {
+        let (text, file) = ("{{ setting('app/web').port }}", conf(agent).join("web"));
+        let template =
+            json!({"text": text, "file": file, "check": "check", "nodes": [agent.name()]});
+        fleet[0].set(&format!("templates/{}", agent.name()), template);
+        says(&file, "80");
+    }
+    fs::write(fleet[6].file("broken"), "").expect("it can be written");
+
+    fleet[0].set("app/web", json!({"port": 81}));
+
+    fails_with(&fleet[6], "app/web", "stays as it was");
+    for (n, agent) in fleet.iter().enumerate() {
+        says(&conf(agent).join("web"), if n == 6 { "80" } else { "81" });
+    }
+    let status = || fleet[0].cli(&["settings", "status", "app/web"]);
+    let told = until("the others have it", LATER, status, |told| told.stderr.contains("9 of 10"));
+    let failed = told.stdout.lines().find(|row| row.contains("stays as it was"));
+    assert!(failed.is_some_and(|row| row.starts_with("pve-7 ")), "{}", told.stdout);
+}
+
+#[test]
+fn hands_that_were_killed_in_a_hook_or_a_section_run_the_command_again() {
+    let run = "run = ['sh', '-c', 'test -e DIR/go && exec touch DIR/done-$0; echo >>DIR/began; \
+               while test -e DIR/began; do sleep 0.1; done'";
+    let list = format!(
+        "[command.slow]\n{run}, 'hook']\n[follow.time]\nfile = 'DIR/time'\n{run}, 'time']\n"
+    );
+    let (agent, mut hands) = handed("pve-1", &list);
+    agent.set("time", json!({"servers": ["10.0.0.1"]}));
+    agent.set("hooks/slow", json!({"run": "slow", "wait": 0}));
+    says(&agent.file("began"), "\n\n");
+
+    hands.kill();
+    fs::rename(agent.file("began"), agent.file("go")).expect("it is there");
+    hands.start();
+
+    let done = || ["done-hook", "done-time"].map(|file| agent.file(file).exists());
+    until("both are run to their end", LATER, done, |done| *done == [true; 2]);
 }

@@ -1,9 +1,11 @@
 //! What a document has brought about on each node.
 
 use peerage_proto::access::Caller;
-use peerage_proto::api::effects::{Effect, ListEffects};
+use peerage_proto::api::effects::{Effect, ListEffects, TestTarget, Tested};
 use peerage_proto::api::text::url_encoded;
+use peerage_proto::api::{ApiError, ErrorCode};
 use peerage_proto::replica::{Document, Path, Replica};
+use peerage_proto::settings::TYPE;
 
 use super::failure::{bad_name, member, not_written};
 use super::settings::no_document;
@@ -38,6 +40,31 @@ impl Serve<ListEffects> for Agent {
         }
         effects.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         Ok(List::made(effects))
+    }
+}
+
+impl Serve<TestTarget> for Agent {
+    async fn serve(&self, caller: &Caller, TestTarget { path }: TestTarget) -> Answer<Tested> {
+        let target = Path::setting(&path).map_err(|error| bad_name(&error))?;
+        let at = target.clone();
+        let look = move |replica: &Replica| {
+            let document = replica.document(&at).filter(|document| document.exists())?;
+            Some(TestTarget::fits(at.as_str(), document.value(TYPE)))
+        };
+        let fits = member(&self.node)?.replica.read(look).await.map_err(not_written)?;
+        if !fits.ok_or_else(|| no_document(&path))? {
+            return Err(ApiError::new(ErrorCode::BadRequest, format!("{path} is no target"))
+                .hint("name a document below metrics/, or one below notify/ that is no matcher"));
+        }
+        let node = self.node.name();
+        match self.programs.test(&target, &caller.actor().who, self.now_ms()).await {
+            Ok(()) => Ok(Tested { path, node }),
+            Err(why) => Err(ApiError::new(
+                ErrorCode::Failed,
+                format!("{node} cannot send to {path}: {why}"),
+            )
+            .hint(format!("check the server, and what `peerage settings get {path}` shows"))),
+        }
     }
 }
 

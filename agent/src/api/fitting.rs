@@ -68,7 +68,7 @@ pub(super) fn fitted(replica: &Replica, edits: Edits, manner: Manner) -> Answer<
         .map(|(path, edit)| (path.clone(), after(replica.document(path), edit)))
         .collect();
     let referring = LazyCell::new(|| referring(replica, &after));
-    for (path, _) in of_sections() {
+    for (path, edit) in of_sections() {
         let before = replica.document(path).map(fields_of).unwrap_or_default();
         let now = refs(&after[path]);
         let mut wrong = settings::hardened(path.as_str(), &before, &now);
@@ -82,10 +82,23 @@ pub(super) fn fitted(replica: &Replica, edits: Edits, manner: Manner) -> Answer<
         if !wrong.is_empty() {
             return Err(unfit(path, &wrong));
         }
-        let given = settings::secrets_given(path.as_str(), &now);
+        let mut given = settings::secrets_given(path.as_str(), &before, &now);
+        if let Some(lasting) = replica.document(path).and_then(Document::after_trials) {
+            // What a trial hides comes back, and meets what is written now.
+            let before: settings::Fields =
+                lasting.iter().map(|(name, value)| (name.as_str(), value)).collect();
+            let mut then = before.clone();
+            then.retain(|name, _| {
+                !edit.remove && edit.unset.iter().all(|field| field.as_str() != *name)
+            });
+            then.extend(edit.set.iter().map(|(name, value)| (name.as_str(), value)));
+            given.extend(settings::secrets_given(path.as_str(), &before, &then));
+        }
         let is_hidden = |one: &String| one.parse().is_ok_and(|path| !(manner.knows)(&path));
         if let Some(hidden) = given.iter().find(|one| is_hidden(one)) {
-            let message = format!("{path} would write the secrets of {hidden} into a file");
+            let message = format!(
+                "this write to {path} would bring the secrets of {hidden} to another place"
+            );
             return Err(ApiError::new(ErrorCode::Forbidden, message)
                 .hint("this takes the right secrets.audit for that document"));
         }

@@ -8,7 +8,7 @@ use peerage_proto::notice::NoticeKind;
 use tokio::time::timeout;
 
 use super::{Agent, Answer, WebStanding, members, status};
-use crate::apply::{ConsumerCounts, Counts};
+use crate::apply::{ConsumerCounts, Counts, NotifyCounts};
 use crate::mesh::Totals;
 
 /// How long the settings may take to answer before the node counts as not ready.
@@ -40,8 +40,10 @@ pub struct Figures {
     pub changes: u64,
     /// How many documents stand in the folder for programs; `None` where it is turned off.
     pub mirror: Option<Counts>,
-    /// How the hooks and templates of this node stand.
+    /// How the consumers of this node stand.
     pub consumers: ConsumerCounts,
+    /// How its notifications stand.
+    pub notifications: NotifyCounts,
     /// When the certificate of its pages ends, in milliseconds since 1970; `None` where there are no
     /// pages.
     pub certificate_expires_ms: Option<u64>,
@@ -84,6 +86,7 @@ impl Agent {
             changes: self.node.changes().count(),
             mirror: self.programs.mirror_counts(),
             consumers: self.programs.consumer_counts(),
+            notifications: self.programs.notify_counts(),
             certificate_expires_ms: certificate.map(|certificate| certificate.expires_ms),
         })
     }

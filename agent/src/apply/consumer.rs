@@ -1,11 +1,14 @@
 //! One consumer: it is given what changes, not too often, and again where that fails.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use peerage_proto::backoff::Backoff;
+use peerage_proto::hands::Followed;
+use peerage_proto::metrics;
 use peerage_proto::replica::{Path, Stamp};
+use peerage_proto::settings::typed;
 use rand::RngExt;
 use serde::Deserialize;
 use serde_json::Value;
@@ -15,8 +18,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::due::Due;
 use super::ground::Ground;
 use super::hook::Hook;
-use super::section::Section;
+use super::section;
 use super::sheet::Fields;
+use super::standing::{Description, Standing};
+use super::storage::{self, PROBE_EVERY, STORAGES, SWEEP};
 use super::template::Template;
 
 /// Below this path stand the hooks, and below this one the templates.
@@ -31,7 +36,55 @@ const AGAIN: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(
 enum Kind {
     Hook(Hook),
     Template(Template),
-    Section(Section),
+    Section(Followed),
+    /// It sets up one storage, unless the server has refused the password for this reason.
+    Storage(OnceLock<String>),
+    /// It unmounts the storages that are gone.
+    Sweep,
+    /// It sends the metrics of this node to a server.
+    Metrics(metrics::Schedule),
+}
+
+impl Kind {
+    /// What the consumer of this path does.
+    fn of(path: &Path, fields: &Fields) -> Result<Self, Arc<str>> {
+        let value = || Value::Object(fields.clone().into_iter().collect());
+        if let Some(followed) =
+            Followed::ALL.into_iter().find(|one| section::path_of(*one) == *path)
+        {
+            Ok(Self::Section(followed))
+        } else if path.as_str() == SWEEP {
+            Ok(Self::Sweep)
+        } else if path.begins_with(STORAGES) {
+            Ok(Self::Storage(OnceLock::new()))
+        } else if path.begins_with(metrics::SECTION) {
+            Ok(Self::Metrics(typed(path.as_str(), fields.clone())?))
+        } else if path.begins_with(HOOKS) {
+            Deserialize::deserialize(value()).map(Hook::new).map(Self::Hook).map_err(unfit)
+        } else {
+            Deserialize::deserialize(value()).map(Template::new).map(Self::Template).map_err(unfit)
+        }
+    }
+
+    /// After how long it works again though nothing has changed.
+    fn period(&self) -> Option<Duration> {
+        match self {
+            Self::Storage(_) => Some(PROBE_EVERY),
+            Self::Metrics(schedule) => Some(Duration::from_secs(schedule.interval)),
+            _ => None,
+        }
+    }
+
+    async fn give(&self, me: &Path, ground: &Ground) -> Result<Standing, String> {
+        match self {
+            Self::Hook(hook) => hook.give(me, ground).await.map(Standing::Done),
+            Self::Template(template) => template.give(me, ground).await.map(Standing::Done),
+            Self::Section(followed) => section::give(*followed, me, ground).await,
+            Self::Storage(denied) => storage::mount(me, denied, ground).await,
+            Self::Sweep => storage::sweep(ground).await,
+            Self::Metrics(_) => ground.courier.report(me).await.map(|()| Standing::Done(None)),
+        }
+    }
 }
 
 /// How often a consumer is given something.
@@ -43,30 +96,6 @@ struct Pace {
     longest: Duration,
     /// Nodes wait up to this time more, each as it happens.
     splay: Duration,
-}
-
-/// How a consumer stands.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Standing {
-    /// Something has changed, and it is given that soon.
-    Due,
-    /// It is being given something.
-    AtWork,
-    /// It has taken all up to this stamp.
-    Done(Option<Stamp>),
-    /// There is nothing for it to do, or root did not turn it on.
-    Off,
-    /// It did not take what it was given last, and is given it again.
-    Failed(Arc<str>),
-}
-
-/// How a consumer is described. A section has no description: root turns it on, on each host.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Description {
-    pub(super) stamp: Option<Stamp>,
-    pub(super) fields: Fields,
-    /// Why it cannot be used, whatever its fields say.
-    pub(super) refused: Option<String>,
 }
 
 /// A consumer.
@@ -87,23 +116,15 @@ impl Consumer {
     /// until it has done something itself.
     pub(super) fn new(path: Path, description: Description, before: Option<Standing>) -> Self {
         let fields = &description.fields;
-        let value = Value::Object(fields.clone().into_iter().collect());
-        let is_hook = path.begins_with(HOOKS);
-        let section = Section::ALL.into_iter().find(|section| section.name() == path.as_str());
-        let kind = match (&description.refused, is_hook) {
-            (Some(why), _) => Err(why.as_str().into()),
-            _ if section.is_some() => section.map(Kind::Section).ok_or("it is no section".into()),
-            (None, true) => {
-                Deserialize::deserialize(&value).map(Hook::new).map(Kind::Hook).map_err(unfit)
-            }
-            (None, false) => Deserialize::deserialize(&value)
-                .map(Template::new)
-                .map(Kind::Template)
-                .map_err(unfit),
+        let kind = match &description.refused {
+            Some(why) => Err(why.as_str().into()),
+            None => Kind::of(&path, fields),
         };
+        // The host keys of all members come within moments, each as a change of its own.
+        let gathers = matches!(kind, Ok(Kind::Hook(_) | Kind::Section(Followed::KnownHosts)));
         let seconds =
             |name: &str| fields.get(name).and_then(Value::as_u64).map(Duration::from_secs);
-        let quiet = seconds("wait").unwrap_or(Duration::from_secs(is_hook.into()));
+        let quiet = seconds("wait").unwrap_or(Duration::from_secs(gathers.into()));
         let pace = Pace {
             quiet,
             longest: seconds("wait-max").unwrap_or(Duration::from_secs(10)).max(quiet),
@@ -145,17 +166,23 @@ impl Consumer {
         match &self.kind {
             Ok(Kind::Hook(hook)) => hook.heeds(path),
             Ok(Kind::Template(template)) => template.heeds(path),
-            Ok(Kind::Section(section)) => section.heeds(path),
-            Err(_) => false,
+            Ok(Kind::Section(followed)) => section::heeds(*followed, path),
+            Ok(Kind::Sweep) => path.begins_with(STORAGES),
+            Ok(Kind::Storage(_) | Kind::Metrics(_)) | Err(_) => false,
         }
     }
 
-    /// Where it brings the settings: a command, or a file.
+    /// Where it brings the settings: a command, a file, a folder or a server.
     pub(super) fn place(&self) -> String {
+        let field = |name| {
+            self.description.fields.get(name).and_then(Value::as_str).unwrap_or_default().to_owned()
+        };
         match &self.kind {
             Ok(Kind::Hook(hook)) => hook.place().to_owned(),
             Ok(Kind::Template(template)) => template.place(),
-            Ok(Kind::Section(_)) => "this host".to_owned(),
+            Ok(Kind::Section(_) | Kind::Sweep) => "this host".to_owned(),
+            Ok(Kind::Storage(_)) => field("path"),
+            Ok(Kind::Metrics(_)) => field("server"),
             Err(_) => String::new(),
         }
     }
@@ -176,30 +203,26 @@ impl Consumer {
         let Ok(kind) = &self.kind else { return };
         let mut failures = 0;
         loop {
-            self.wait(failures == 0).await;
-            self.due.store(false, Relaxed);
-            self.stand(Standing::AtWork, ground);
-            let given = match kind {
-                Kind::Hook(hook) => hook.give(&self.path, ground).await.map(Standing::Done),
-                Kind::Template(template) => {
-                    template.give(&self.path, ground).await.map(Standing::Done)
-                }
-                Kind::Section(section) => section
-                    .give(&self.path, ground)
-                    .await
-                    .map(|given| given.map_or(Standing::Off, Standing::Done)),
-            };
-            match given {
+            let period = kind
+                .period()
+                .filter(|_| !matches!(self.stands(), Standing::Off(_)))
+                .unwrap_or(Duration::MAX);
+            if timeout(period, self.until_due()).await.is_ok() {
+                self.gather(failures == 0).await;
+                self.due.store(false, Relaxed);
+                self.stand(Standing::AtWork, ground);
+            }
+            match kind.give(&self.path, ground).await {
                 Ok(standing) => {
                     failures = 0;
-                    let is_due = self.due.load(Relaxed) && standing != Standing::Off;
+                    let is_due = self.due.load(Relaxed) && !matches!(standing, Standing::Off(_));
                     self.stand(if is_due { Standing::Due } else { standing }, ground);
                 }
                 Err(why) => {
                     self.due.store(true, Relaxed);
                     self.stand(Standing::Failed(why.into()), ground);
                     // What changes meanwhile may mend it.
-                    match timeout(AGAIN.wait(failures), self.rung.notified()).await {
+                    match timeout(AGAIN.wait(failures).min(period), self.rung.notified()).await {
                         Ok(()) => failures = 1,
                         Err(_) => failures += 1,
                     }
@@ -208,11 +231,14 @@ impl Consumer {
         }
     }
 
-    /// Waits until something is due, and the changes are over for now. Only what is new is spread over the nodes.
-    async fn wait(&self, is_new: bool) {
+    async fn until_due(&self) {
         while !self.due.load(Relaxed) {
             self.rung.notified().await;
         }
+    }
+
+    /// Waits until the changes are over for now. Only what is new is spread over the nodes.
+    async fn gather(&self, is_new: bool) {
         let latest = Instant::now() + self.pace.longest;
         while Instant::now() < latest {
             let quiet = latest.min(Instant::now() + self.pace.quiet);
@@ -226,10 +252,13 @@ impl Consumer {
         }
     }
 
-    /// One that failed counts as that until it has done what it was given.
+    /// One that failed, or is off, counts as that until it has done what it was given.
     fn stand(&self, new: Standing, ground: &Ground) {
         let mut standing = self.standing();
-        let stays = matches!((&*standing, &new), (Standing::Failed(_), Standing::AtWork));
+        let stays = matches!(
+            (&*standing, &new),
+            (Standing::Failed(_) | Standing::Off(_), Standing::AtWork)
+        );
         if !stays && *standing != new {
             *standing = new;
             ground.changed.notify_one();

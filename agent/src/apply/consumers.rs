@@ -1,29 +1,31 @@
-//! The consumers of this node: the hooks and templates of the settings that are for it, and the sections that its
-//! host follows by itself.
+//! The consumers of this node: the hooks, templates, storages and targets of metrics that are for it, and the
+//! sections that its host follows by itself.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::future::pending;
 use std::path::Path as File;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use peerage_proto::hands::Followed;
 use peerage_proto::notice::{NoticeKind, State};
 use peerage_proto::replica::{Path, Replica};
 use peerage_proto::settings::for_node;
+use peerage_proto::{metrics, notify};
 use serde_json::Value;
 use tokio::sync::{self, Notify};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::consumer::{Consumer, Description, HOOKS, Standing, TEMPLATES};
+use super::consumer::{Consumer, HOOKS, TEMPLATES};
+use super::courier::Courier;
 use super::due::{Due, read};
 use super::ground::Ground;
 use super::mirror::Mirror;
 use super::records::Records;
-use super::section::Section;
-use crate::hands::Hands;
-use crate::membership::Membership;
+use super::section;
+use super::standing::{Description, Standing};
+use super::storage::{self, STORAGES, STORAGES_MAX};
 use crate::node::Node;
 use crate::replica::Views;
 
@@ -35,6 +37,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(600);
 
 /// How many consumers a node has at most: whoever may write settings could make it run any number.
 const CONSUMERS_MAX: usize = 256;
+
+/// The sections whose documents describe consumers, beside the storages.
+const DESCRIBING: [&str; 3] = [HOOKS, metrics::SECTION, TEMPLATES];
 
 /// How many consumers that fail a message names.
 const NAMED_MAX: usize = 5;
@@ -53,7 +58,6 @@ pub struct ConsumerCounts {
 /// The consumers. Cheap to clone; clones share them.
 #[derive(Debug, Clone)]
 pub(super) struct Consumers {
-    hands: Hands,
     records: Records,
     mirror: Option<Mirror>,
     running: Arc<Mutex<BTreeMap<Path, Running>>>,
@@ -76,10 +80,10 @@ impl Running {
 }
 
 impl Consumers {
-    /// The consumers of a node with these hands, which keeps in a folder what they have taken.
-    pub(super) fn new(hands: Hands, folder: &File, mirror: Option<Mirror>) -> Self {
+    /// The consumers of a node, which keeps in a folder what they have taken.
+    pub(super) fn new(folder: &File, mirror: Option<Mirror>) -> Self {
         let records = Records::new(folder.to_owned());
-        Self { hands, records, mirror, running: Arc::default() }
+        Self { records, mirror, running: Arc::default() }
     }
 
     /// Those that are given a document, or are described by it.
@@ -95,7 +99,7 @@ impl Consumers {
         let mut counts = ConsumerCounts::default();
         for running in self.running().values() {
             *match running.consumer.stands() {
-                Standing::Off => continue,
+                Standing::Off(_) => continue,
                 Standing::Done(_) => &mut counts.current,
                 Standing::Due | Standing::AtWork => &mut counts.due,
                 Standing::Failed(_) => &mut counts.failed,
@@ -104,36 +108,21 @@ impl Consumers {
         counts
     }
 
-    /// Gives the consumers what changes, in each Data Center that the node is in.
-    pub(super) async fn keep(self, node: Arc<Node>) {
-        let mut memberships = node.memberships();
-        loop {
-            let membership = memberships.borrow_and_update().clone();
-            let following = async {
-                if let Some(membership) = membership {
-                    self.follow(&node, membership).await;
-                }
-                pending::<()>().await;
-            };
-            tokio::select! {
-                () = following => {}
-                changed = memberships.changed() => {
-                    self.running().clear();
-                    if changed.is_err() {
-                        return;
-                    }
-                }
-            }
-        }
+    /// Ends all of them.
+    pub(super) fn clear(&self) {
+        self.running().clear();
     }
 
-    /// Follows the settings of one Data Center, until its end.
-    async fn follow(&self, node: &Node, membership: Arc<Membership>) {
+    /// Follows the settings of one Data Center, until its end. `routes` is told where those of notifications may
+    /// have changed.
+    pub(super) async fn follow(&self, node: &Node, courier: Courier, routes: &Notify) {
+        let membership = courier.membership.clone();
         let (feed, mut views) = (node.changes(), membership.replica.views());
         let Ok(mut changes) = feed.follow(Some(&feed.latest()), true) else { return };
         let ground = Arc::new(Ground {
             membership: membership.clone(),
-            hands: self.hands.clone(),
+            hands: courier.hands.clone(),
+            courier,
             records: self.records.clone(),
             mirror: self.mirror.clone(),
             rendering: sync::Mutex::new(()),
@@ -145,8 +134,14 @@ impl Consumers {
         let mut seen = views.borrow_and_update().clone();
         let mut due = Due { all: true, ..Due::default() };
         loop {
-            let describes = |path: &Path| path.begins_with(HOOKS) || path.begins_with(TEMPLATES);
-            if (due.all || due.paths.iter().any(describes)) && self.renew(&ground).await.is_none() {
+            let touches =
+                |section: &&str| due.all || due.paths.iter().any(|path| path.begins_with(section));
+            if touches(&notify::SECTION) {
+                routes.notify_one();
+            }
+            if DESCRIBING.iter().chain([&STORAGES]).any(touches)
+                && self.renew(&ground).await.is_none()
+            {
                 return;
             }
             if !due.is_empty() {
@@ -185,8 +180,7 @@ impl Consumers {
     async fn renew(&self, ground: &Arc<Ground>) -> Option<()> {
         let (roster, me) = (ground.membership.roster(), ground.membership.me);
         let described = move |replica: &Replica| {
-            let documents =
-                [HOOKS, TEMPLATES].into_iter().flat_map(|below| replica.documents(below));
+            let documents = DESCRIBING.into_iter().flat_map(|below| replica.documents(below));
             let own = documents.filter_map(|(path, document)| {
                 // A document that does not fit its section may be an older one, and somebody's own.
                 let fields =
@@ -194,12 +188,16 @@ impl Consumers {
                 let description = Description { stamp: document.stamp(), fields, refused: None };
                 Some((path.clone(), description))
             });
-            own.collect::<BTreeMap<Path, Description>>()
+            let mut own = own.collect();
+            refuse(&mut own);
+            let storages = storage::described(replica, &roster, &me).take(STORAGES_MAX);
+            own.extend(storages.filter(|(_, one)| !one.fields.is_empty()));
+            own
         };
         let mut described = read(&ground.membership, described).await?;
-        refuse(&mut described);
-        let sections = Section::ALL.into_iter().filter_map(|section| section.name().parse().ok());
-        described.extend(sections.map(|section: Path| (section, Description::default())));
+        let built_in =
+            Followed::ALL.map(section::path_of).into_iter().chain([storage::sweep_path()]);
+        described.extend(built_in.map(|path| (path, Description::default())));
         ground.records.retain(described.keys()).await;
         let mut running = self.running();
         let before = std::mem::take(&mut *running);
@@ -254,8 +252,9 @@ fn refuse(described: &mut BTreeMap<Path, Description>) {
         if let Some(other) = other {
             description.refused = Some(format!("{other} makes the same file"));
         } else if nth >= CONSUMERS_MAX {
-            description.refused =
-                Some(format!("a node has at most {CONSUMERS_MAX} hooks and templates"));
+            description.refused = Some(format!(
+                "a node has at most {CONSUMERS_MAX} hooks, templates and targets of metrics"
+            ));
         }
     }
 }
@@ -265,10 +264,12 @@ fn changes_consumers(now: &Views, before: &Views) -> bool {
     // After this node has returned, all views are new, and documents may be gone that no change names.
     let are_all_new =
         !Arc::ptr_eq(&now.roster, &before.roster) && !Arc::ptr_eq(&now.access, &before.access);
-    // Files may name members, and give their addresses.
+    // Files may name members, and give their addresses and host keys.
     let members = |views: &Views| {
         let current = views.roster.current();
-        current.map(|one| (one.id, one.name.clone(), one.addresses.clone())).collect::<Vec<_>>()
+        current
+            .map(|one| (one.id, one.name.clone(), one.places(), one.host_key))
+            .collect::<Vec<_>>()
     };
     are_all_new || members(now) != members(before)
 }

@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use peerage_proto::replica::{Path, Replica, SignedChange};
+use peerage_proto::settings::typed;
+use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
+use super::sheet::Sheet;
 use crate::feed::Next;
 use crate::membership::Membership;
 use crate::replica::WriteFailure;
@@ -50,4 +53,15 @@ pub(super) async fn read<T: Send + 'static>(
             Err(_) => return None,
         }
     }
+}
+
+/// A document as a type of the rules, with its secrets open.
+pub(super) async fn opened<T: DeserializeOwned>(
+    membership: &Membership,
+    path: &Path,
+) -> Result<T, String> {
+    let (roster, at) = (membership.roster(), path.clone());
+    let sheet = read(membership, move |replica| Sheet::of(replica, &at, &roster, true)).await;
+    let sheet = sheet.ok_or("the agent stops")??.ok_or("there is no such document")?;
+    typed(path.as_str(), sheet.whole.unwrap_or(sheet.open))
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Mutex, Notify};
 
+use super::courier::Courier;
 use super::mirror::Mirror;
 use super::records::Records;
 use crate::hands::Hands;
@@ -12,6 +13,7 @@ use crate::membership::Membership;
 pub(super) struct Ground {
     pub(super) membership: Arc<Membership>,
     pub(super) hands: Hands,
+    pub(super) courier: Courier,
     pub(super) records: Records,
     pub(super) mirror: Option<Mirror>,
     /// Templates are rendered one at a time, since each may take much memory.

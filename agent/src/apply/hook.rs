@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use peerage_proto::hands::Request;
 use peerage_proto::replica::{Path, Replica, Stamp};
 use serde::{Deserialize, Serialize};
 
 use super::due::read;
 use super::ground::Ground;
-use crate::hands::Request;
 
 /// How many documents a command is told of in one run. Their paths must fit into a request.
 const TOLD_MAX: usize = 10_000;

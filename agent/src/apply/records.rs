@@ -88,7 +88,7 @@ impl Records {
     async fn change(&self, change: impl FnOnce() -> io::Result<()> + Send + 'static) {
         if let Ok(Err(error)) = spawn_blocking(change).await {
             warn!(
-                "hooks and templates may run once more without need: {}: {error}",
+                "after a restart the agent will not know all that it has done: {}: {error}",
                 self.0.display()
             );
         }

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use peerage_proto::address::Address;
+use peerage_proto::hands::{NewFile, Request};
 use peerage_proto::replica::{Path, Replica, Stamp};
 use peerage_proto::roster;
 use serde::Deserialize;
@@ -14,7 +16,6 @@ use super::ground::Ground;
 use super::records::digest;
 use super::rendering::{Job, Member, Need, Rendered, render};
 use super::sheet::{Fields, Sheet, json};
-use crate::hands::{NewFile, Request};
 
 /// How many documents a template may name one by one. Whoever needs more takes all below a path.
 const NEEDS_MAX: usize = 100;
@@ -47,6 +48,7 @@ pub(super) struct Template {
     said: Said,
     /// What its file was made of last.
     needs: Mutex<BTreeSet<Need>>,
+    has_failed: AtomicBool,
 }
 
 /// The documents that a template needs.
@@ -54,7 +56,7 @@ type Documents = BTreeMap<String, Fields>;
 
 impl Template {
     pub(super) fn new(said: Said) -> Self {
-        Self { said, needs: Mutex::default() }
+        Self { said, needs: Mutex::default(), has_failed: false.into() }
     }
 
     /// Whether its file may change with a document.
@@ -69,7 +71,14 @@ impl Template {
 
     /// Makes the file say what holds now, and answers with the latest stamp that is in it.
     pub(super) async fn give(&self, me: &Path, ground: &Ground) -> Result<Option<Stamp>, String> {
-        let (text, latest) = self.text(me, ground).await?;
+        // After a failure it begins anew: what it read then may be too much, and not be needed any more.
+        let needs = if self.has_failed.swap(true, Relaxed) {
+            BTreeSet::new()
+        } else {
+            self.needs().clone()
+        };
+        let (text, latest) = self.text(me, needs, ground).await?;
+        self.has_failed.store(false, Relaxed);
         let (said, has_secrets) = (&self.said, !self.said.secrets.is_empty());
         let mode =
             said.mode.as_deref().unwrap_or(if has_secrets { MODE_WITH_SECRETS } else { MODE });
@@ -94,7 +103,12 @@ impl Template {
         if last.is_some() {
             ground.records.forget(me).await;
         }
-        let is_changed = ground.hands.ask(&Request::Write(file)).await?;
+        let written = ground.hands.verdict(&Request::Write(file)).await?;
+        if let (Err(_), Some(last)) = (&written, &last) {
+            // The file is as it was, so nothing is to be reloaded when the setting is taken back.
+            ground.records.keep(me, last).await;
+        }
+        let is_changed = written?;
         // What was taken last is not known where something was cut off, perhaps before the reload.
         if let Some(reload) = said.reload.as_ref().filter(|_| is_changed || last.is_none()) {
             let (command, input) = (reload.clone(), String::new());
@@ -105,8 +119,13 @@ impl Template {
     }
 
     /// The text of the file, and the latest stamp of what it is made of.
-    async fn text(&self, me: &Path, ground: &Ground) -> Result<(String, Option<Stamp>), String> {
-        let (mut needs, roster) = (self.needs().clone(), ground.membership.roster());
+    async fn text(
+        &self,
+        me: &Path,
+        mut needs: BTreeSet<Need>,
+        ground: &Ground,
+    ) -> Result<(String, Option<Stamp>), String> {
+        let roster = ground.membership.roster();
         let member = |member: &roster::Member| Member {
             name: member.name.clone(),
             id: member.id.to_string(),

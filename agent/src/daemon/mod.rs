@@ -129,7 +129,7 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
         image,
         key_place: Some(KeyPlace { folder: config.data_dir.clone(), replaced }),
     };
-    let Assembled { node, calls, mut breaks } = assemble(ground).await?;
+    let Assembled { node, calls, dispatches, mut breaks } = assemble(ground).await?;
     let shutdown = CancellationToken::new();
     let rights = Rights::new(node.clone(), config.group, GROUPS.into());
     let sign_in = SignIn::new(node.clone(), rights);
@@ -139,8 +139,8 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
     let web_port = web.as_ref().and_then(|web| Some(web.listener.local_addr().ok()?.port()));
     let hands = Hands::at(config.hands);
     let programs = Programs::new(config.mirror, config.credentials, hands, &config.data_dir);
-    programs.keep(&node, sign_in.rights());
-    let agent = Agent::new(node.clone(), links, sign_in, standing, programs);
+    let agent = Agent::new(node.clone(), links, sign_in, standing, programs.clone());
+    programs.keep(&node, agent.sign_in().rights(), monitoring::meter(agent.clone()), dispatches);
     let pages =
         web::pages(agent.clone()).merge(monitoring::routes(agent.clone(), config.web.metrics_open));
     let router = http::router(agent, pages, shutdown.clone());

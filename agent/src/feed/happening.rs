@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use peerage_proto::access::Access;
 use peerage_proto::id::NodeId;
-use peerage_proto::liveness::{LivenessEvent, State, Why};
+use peerage_proto::liveness::{LivenessEvent, Return, State, Why};
 use peerage_proto::replica::SignedChange;
 use peerage_proto::roster::{Ending, Roster, RosterEvent};
 use peerage_proto::time::HowLong;
@@ -51,17 +51,20 @@ impl Happening {
             RosterEvent::Joined(member) => {
                 let by = roster.name_of(&member.admitted_by);
                 let message = format!("{} joined, admitted by {by}", member.name);
-                named("joined", &member.name, member.id, message)
+                let data = json!({ "id": member.id, "stamp": member.admitted.to_string() });
+                Self { data, ..named("joined", &member.name, member.id, message) }
             }
             RosterEvent::Left(member, ending) => {
                 let on = roster.name_of(&ending.by);
                 let message = format!("{} left: {} on {on}", member.name, ending.who);
-                named("left", &member.name, member.id, message)
+                let data = json!({ "id": member.id, "ended_ms": ending.at_ms });
+                Self { data, ..named("left", &member.name, member.id, message) }
             }
             RosterEvent::Removed(member, ending) => {
                 let on = roster.name_of(&ending.by);
                 let message = format!("{} was removed: {} on {on}", member.name, ending.who);
-                named("removed", &member.name, member.id, message)
+                let data = json!({ "id": member.id, "ended_ms": ending.at_ms });
+                Self { data, ..named("removed", &member.name, member.id, message) }
             }
             RosterEvent::Objected(member, asked) => {
                 let (name, who) = (&member.name, asked.in_words(roster));
@@ -127,11 +130,12 @@ impl Happening {
             Why::Back { .. } => format!("{name} {why}"),
             _ => format!("{name} {kind}: {why}"),
         };
+        let restarted = matches!(event.why, Why::Back { how: Return::Restarted, .. });
         Self {
             kind,
             message,
             node: Some(name),
-            data: json!({ "id": event.node, "was": event.from.to_string() }),
+            data: json!({ "id": event.node, "was": event.from.to_string(), "restarted": restarted }),
         }
     }
 
@@ -139,7 +143,8 @@ impl Happening {
     pub fn of_access(change: &SignedChange, access: &Access, roster: &Roster) -> Option<Self> {
         let message = access.told(change, roster)?;
         let node = Some(roster.name_of(&change.dot.writer.node));
-        Some(Self { kind: "access", node, message, data: Value::Null })
+        let data = json!({ "stamp": change.stamp().to_string() });
+        Some(Self { kind: "access", node, message, data })
     }
 
     /// A trial that nobody confirmed: its fields hold again what they held before.

@@ -5,17 +5,16 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use peerage_proto::hands::Followed;
 use serde::Deserialize;
 
 use super::following::Follow;
+use super::mounting::Mounts;
+use super::running::Command;
 
 /// Where it stands, unless `peerage hands` is told otherwise.
 pub const FILE: &str = "/etc/peerage/hands.toml";
-
-/// How long a command may take where the file says nothing, in seconds.
-const TIMEOUT_SECONDS: u64 = 60;
 
 /// How long the file may let a command take, in seconds.
 pub(super) const TIMEOUT_SECONDS_MAX: u64 = 3600;
@@ -31,6 +30,8 @@ pub(super) struct Allowed {
     /// The sections of the settings that the host follows by itself.
     #[serde(default, rename = "follow")]
     sections: BTreeMap<String, Follow>,
+    /// Where storages may lie; `None` where the host sets up none.
+    pub(super) storage: Option<Mounts>,
     /// The file itself, for messages.
     #[serde(skip)]
     source: PathBuf,
@@ -44,22 +45,6 @@ pub(super) struct Folder {
     /// Whether files with secrets of the settings may be written there.
     #[serde(default)]
     secrets: bool,
-}
-
-/// A command that may be run.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Command {
-    /// The program, and its arguments.
-    pub(super) run: Vec<String>,
-    /// How long it may take, in seconds.
-    pub(super) timeout: Option<u64>,
-}
-
-impl Command {
-    pub(super) fn timeout(&self) -> Duration {
-        Duration::from_secs(self.timeout.unwrap_or(TIMEOUT_SECONDS))
-    }
 }
 
 impl Allowed {
@@ -86,15 +71,21 @@ impl Allowed {
         let said: Self = toml::from_str(&text).map_err(|error| {
             wrong(&format_args!("makes no sense: {}", error.to_string().trim()))
         })?;
-        for folder in &said.folders {
-            if !folder.path.is_absolute() {
-                let folder = folder.path.display();
+        let of_storages = said.storage.iter().flat_map(|mounts| &mounts.folders);
+        for folder in said.folders.iter().map(|folder| &folder.path).chain(of_storages) {
+            if !folder.is_absolute() {
+                let folder = folder.display();
                 return Err(wrong(&format_args!(
                     "lists the folder {folder}, which has no / in front"
                 )));
             }
         }
+        let known = Followed::ALL.map(Followed::name);
         for (name, section) in &said.sections {
+            if !known.contains(&name.as_str()) {
+                let known = known.join(", ");
+                return Err(wrong(&format_args!("has [follow.{name}]; a host can follow {known}")));
+            }
             if let Some(fault) = section.fault() {
                 return Err(wrong(&format_args!("is wrong in [follow.{name}]: it {fault}")));
             }

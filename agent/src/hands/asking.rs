@@ -4,15 +4,19 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use peerage_proto::hands::{ANSWER_BYTES_MAX, Answer, Request};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use super::allowed::TIMEOUT_SECONDS_MAX;
-use super::words::{ANSWER_BYTES_MAX, Answer, Request};
+use super::allowed::{FILE, TIMEOUT_SECONDS_MAX};
 
 /// How long an answer may take. Commands have a shorter bound of their own.
 const ANSWER_MAX: Duration = Duration::from_secs(2 * TIMEOUT_SECONDS_MAX + 60);
+
+/// What is said where nobody listens.
+const MISSING: &str = "this node lets the agent write no files and run no commands: root allows it by \
+                       `systemctl enable --now peerage-hands.socket`";
 
 /// Where the hands are asked.
 #[derive(Debug, Clone)]
@@ -31,37 +35,46 @@ impl Hands {
     /// # Errors
     /// Why it is not done, in words. What the hands had begun may be done in part.
     pub async fn ask(&self, request: &Request) -> Result<bool, String> {
-        Ok(self.answer(request).await? == Answer::Done { changed: true })
+        self.verdict(request).await?
     }
 
-    async fn answer(&self, request: &Request) -> Result<Answer, String> {
-        match timeout(ANSWER_MAX, self.exchange(request)).await {
-            Ok(Ok(Answer::Failed(why))) => Err(why),
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(error)) if is_missing(&error) => Err(
-                "this node lets the agent write no files and run no commands: root allows it by \
-                 `systemctl enable --now peerage-hands.socket`"
-                    .to_owned(),
-            ),
-            Ok(Err(error)) => Err(format!(
-                "the process that does it for the agent (peerage hands) ended: {error}"
-            )),
-            Err(_) => {
-                Err("the process that does it for the agent (peerage hands) does not answer"
-                    .to_owned())
-            }
-        }
+    /// As [`ask`](Self::ask). The inner error is a refusal of the hands.
+    ///
+    /// # Errors
+    /// They did not answer, so it is not known what they did.
+    pub async fn verdict(&self, request: &Request) -> Result<Result<bool, String>, String> {
+        Ok(match self.answer(request).await? {
+            None => Err(MISSING.to_owned()),
+            Some(Answer::Failed(why)) => Err(why),
+            Some(answer) => Ok(answer == Answer::Done { changed: true }),
+        })
     }
 
-    /// Has the host follow a section. Answers with whether root turned that on.
+    /// Has something done that is off unless root has this table in `hands.toml`. Where it is off, it answers with
+    /// how to turn it on.
     ///
     /// # Errors
     /// As [`ask`](Self::ask).
-    pub async fn follow(&self, request: &Request) -> Result<bool, String> {
-        if UnixStream::connect(&self.socket).await.is_err_and(|error| is_missing(&error)) {
-            return Ok(false);
+    pub async fn follow(&self, request: &Request, table: &str) -> Result<Option<String>, String> {
+        match self.answer(request).await? {
+            None => Ok(Some(MISSING.to_owned())),
+            Some(Answer::Off) => {
+                Ok(Some(format!("it is off here: root turns it on with [{table}] in {FILE}")))
+            }
+            Some(Answer::Failed(why)) => Err(why),
+            Some(Answer::Done { .. }) => Ok(None),
         }
-        Ok(self.answer(request).await? != Answer::Off)
+    }
+
+    /// `None` where nobody listens.
+    async fn answer(&self, request: &Request) -> Result<Option<Answer>, String> {
+        let hands = "the process that does it for the agent (peerage hands)";
+        match timeout(ANSWER_MAX, self.exchange(request)).await {
+            Ok(Ok(answer)) => Ok(Some(answer)),
+            Ok(Err(error)) if is_missing(&error) => Ok(None),
+            Ok(Err(error)) => Err(format!("{hands} ended: {error}")),
+            Err(_) => Err(format!("{hands} does not answer")),
+        }
     }
 
     async fn exchange(&self, request: &Request) -> io::Result<Answer> {

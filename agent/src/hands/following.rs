@@ -6,10 +6,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use peerage_proto::hands::{NewFile, Text};
 use serde::Deserialize;
 
-use super::allowed::Command;
-use super::words::{NewFile, Text};
+use super::running::Command;
 use super::writing::Draft;
 
 /// What the names of our files begin with in a folder that others use, too.
@@ -101,7 +101,8 @@ fn plain(path: &Path, text: &str) -> io::Result<Draft> {
     Draft::new(Path::new("/"), file)
 }
 
-fn put(draft: Draft) -> io::Result<bool> {
+/// Gives a file its place. Answers with whether another one was there.
+pub(super) fn put(draft: Draft) -> io::Result<bool> {
     let differs = draft.differs()?;
     if differs {
         draft.prepare()?;
@@ -110,7 +111,8 @@ fn put(draft: Draft) -> io::Result<bool> {
     Ok(differs)
 }
 
-fn remove(file: &Path) -> io::Result<bool> {
+/// Answers with whether the file was there.
+pub(super) fn remove(file: &Path) -> io::Result<bool> {
     match fs::remove_file(file) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -119,22 +121,23 @@ fn remove(file: &Path) -> io::Result<bool> {
 }
 
 /// A text of others with our block as it is to be; without one where it is empty.
-fn with_block(old: &str, block: &str) -> String {
+fn with_block(old: &str, block: &str) -> io::Result<String> {
     let line = |line: &str| old.lines().position(|other| other == line);
     let lines: Vec<&str> = old.lines().collect();
     let (before, after) = match (line(BEGIN), line(END)) {
         (Some(begin), Some(end)) if begin < end => (&lines[..begin], &lines[end + 1..]),
-        _ => (&lines[..], &lines[lines.len()..]),
+        (None, None) => (&lines[..], &lines[lines.len()..]),
+        // Nothing tells which lines are ours.
+        _ => {
+            return Err(io::Error::other(
+                "the block lacks its first or last line: remove the rest of it",
+            ));
+        }
     };
     let ours = [BEGIN].into_iter().chain(block.lines()).chain([END]);
     let ours = ours.filter(|_| !block.is_empty());
-    before
-        .iter()
-        .copied()
-        .chain(ours)
-        .chain(after.iter().copied())
-        .map(|line| format!("{line}\n"))
-        .collect()
+    let lines = before.iter().copied().chain(ours).chain(after.iter().copied());
+    Ok(lines.map(|line| format!("{line}\n")).collect())
 }
 
 #[cfg(test)]
@@ -143,6 +146,8 @@ mod tests {
 
     #[test]
     fn a_block_changes_in_its_place_and_leaves_nothing_behind() {
+        assert!(with_block(&format!("{BEGIN}\n10.0.0.7 mine\n"), "10.0.0.1 a\n").is_err());
+        let with_block = |old: &str, block| with_block(old, block).unwrap();
         let first = with_block("127.0.0.1 localhost\n", "10.0.0.1 a\n");
         assert_eq!(first, format!("127.0.0.1 localhost\n{BEGIN}\n10.0.0.1 a\n{END}\n"));
         let later = with_block(&(first + "::1 localhost\n"), "10.0.0.2 a\n10.0.0.3 b\n");

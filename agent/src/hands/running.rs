@@ -6,6 +6,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
+use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, ChildStdin};
@@ -13,7 +14,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::allowed::Command;
+/// How long a command may take where `hands.toml` says nothing, in seconds.
+const TIMEOUT_SECONDS: u64 = 60;
 
 /// Where programs are looked for.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -30,6 +32,22 @@ const REST_MAX: Duration = Duration::from_millis(200);
 /// How long a line of the log is, in bytes; a longer one is several.
 const LINE_MAX: u64 = 500;
 
+/// A command that may be run.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Command {
+    /// The program, and its arguments.
+    pub(super) run: Vec<String>,
+    /// How long it may take, in seconds.
+    pub(super) timeout: Option<u64>,
+}
+
+impl Command {
+    pub(super) fn timeout(&self) -> Duration {
+        Duration::from_secs(self.timeout.unwrap_or(TIMEOUT_SECONDS))
+    }
+}
+
 /// What a command is run with.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct With<'a> {
@@ -39,20 +57,23 @@ pub(super) struct With<'a> {
     pub(super) input: &'a str,
     /// Whether it may print secrets, which belong into no log and no message.
     pub(super) has_secrets: bool,
+    /// Whether the caller gets what it prints, as one line, and the log says nothing of it.
+    pub(super) is_quiet: bool,
 }
 
-/// Runs a command to its end. What it prints goes to the log.
+/// Runs a command to its end. What it prints goes to the log, and the last line is the answer.
 ///
 /// # Errors
 /// It could not be started, took too long, or failed; with the last line that it printed.
-pub(super) async fn run(name: &str, command: &Command, with: With<'_>) -> Result<(), String> {
+pub(super) async fn run(name: &str, command: &Command, with: With<'_>) -> Result<String, String> {
     let judged = with.file.map(Path::to_string_lossy).unwrap_or_default();
     let words: Vec<_> = command.run.iter().map(|word| word.replace(FILE, &judged)).collect();
     let failed = |why: &dyn std::fmt::Display| format!("the command {name} {why}");
     let (mut child, output) = start(&words)
         .map_err(|error| failed(&format_args!("cannot be started ({}): {error}", words[0])))?;
     let (printed, last) = watch::channel(String::new());
-    let printing = tokio::spawn(print(name.to_owned(), output, printed, !with.has_secrets));
+    let logged_as = (!with.is_quiet).then(|| name.to_owned());
+    let printing = tokio::spawn(print(logged_as, output, printed, !with.has_secrets));
     let (id, stdin) = (child.id(), child.stdin.take());
     let ended = timeout(command.timeout(), feed(&mut child, stdin, with.input)).await;
     let outcome = match ended {
@@ -68,18 +89,15 @@ pub(super) async fn run(name: &str, command: &Command, with: With<'_>) -> Result
         }
     };
     let _ = timeout(REST_MAX, printing).await;
-    match outcome {
-        Ok(()) => {
-            info!("the command {name} is done");
-            Ok(())
-        }
-        Err(why) => {
-            let last = last.borrow();
-            let why = if last.is_empty() { why } else { format!("{why}: {}", *last) };
-            warn!("{why}");
-            Err(why)
-        }
+    let last = last.borrow().clone();
+    let outcome =
+        outcome.map_err(|why| if last.is_empty() { why } else { format!("{why}: {last}") });
+    match &outcome {
+        _ if with.is_quiet => {}
+        Ok(()) => info!("the command {name} is done"),
+        Err(why) => warn!("{why}"),
     }
+    outcome.map(|()| last)
 }
 
 /// Starts it in a process group of its own, with one pipe for all that it prints.
@@ -123,15 +141,26 @@ async fn end(child: &mut Child, id: Option<u32>) {
     let _ = child.wait().await;
 }
 
-/// Logs each line that may be seen, and keeps the last one.
-async fn print(name: String, output: pipe::Receiver, last: watch::Sender<String>, is_open: bool) {
+/// Logs each line that may be seen, and keeps the last one. Without a name for the log, it keeps the first lines.
+async fn print(
+    name: Option<String>,
+    output: pipe::Receiver,
+    last: watch::Sender<String>,
+    is_open: bool,
+) {
     let mut lines = BufReader::new(output);
     let mut line = Vec::new();
     while let Ok(1..) = (&mut lines).take(LINE_MAX).read_until(b'\n', &mut line).await {
         let text = String::from_utf8_lossy(&line).trim().to_owned();
         if is_open && !text.is_empty() {
-            info!("{name}: {text}");
-            last.send_replace(text);
+            match &name {
+                Some(name) => {
+                    info!("{name}: {text}");
+                    last.send_replace(text);
+                }
+                None if last.borrow().len() as u64 >= LINE_MAX => {}
+                None => last.send_modify(|all| *all = format!("{all} {text}").trim().to_owned()),
+            }
         }
         line.clear();
     }

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use peerage_proto::hands::{Answer, NewFile, REQUEST_BYTES_MAX, Request};
 use rustix::fs::Mode;
 use rustix::process::umask;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -20,9 +21,9 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::allowed::{Allowed, Command};
-use super::running::{self, With, run};
-use super::words::{Answer, NewFile, REQUEST_BYTES_MAX, Request};
+use super::allowed::Allowed;
+use super::mounting::{Mounted, set_up};
+use super::running::{self, Command, With, run};
 use super::writing::Draft;
 
 /// After how long without a request the process ends, where systemd starts it again for the next one.
@@ -31,8 +32,11 @@ const IDLE: Duration = Duration::from_secs(30);
 /// How long a request may take to arrive.
 const ARRIVAL_MAX: Duration = Duration::from_secs(10);
 
-/// How many requests are under way at once; more wait. It is more than an agent has hooks and templates.
+/// How many requests are under way at once; more wait. It is as many as an agent has consumers.
 const AT_ONCE: usize = 512;
+
+/// How long a request waits for an earlier one on the same storage. The kernel may hold that one for ever.
+const STORAGE_TURN_MAX: Duration = Duration::from_secs(60);
 
 /// How the process is started.
 #[derive(Debug, Clone)]
@@ -173,6 +177,29 @@ impl Work {
                 }
                 changed
             }
+            Request::Mounts | Request::Unmount { .. } if allowed.storage.is_none() => {
+                return Ok(Answer::Off);
+            }
+            Request::Mounts => false,
+            Request::Mount { id, storage } => {
+                let Some(mounts) = &allowed.storage else { return Ok(Answer::Off) };
+                let layout = mounts.layout(&id, &storage)?;
+                let _turn = self.storage_turn(&layout.path, stream).await?;
+                set_up(&id, layout, storage.create_base_path).await?;
+                true
+            }
+            Request::Unmount { but } => {
+                let mut outcome = Ok(false);
+                for gone in Mounted::all_but(but).await? {
+                    let taking = async {
+                        let _turn = self.storage_turn(&gone.path, stream).await?;
+                        gone.take_away().await
+                    };
+                    // One that is in use does not hold up the others.
+                    outcome = outcome.and(taking.await.map(|()| true));
+                }
+                outcome?
+            }
         };
         Ok(Answer::Done { changed })
     }
@@ -199,7 +226,7 @@ impl Work {
             None => on_disk(&draft, Draft::take).await?,
             Some((name, command)) if judges_beforehand(command) => {
                 match run(name, command, With { file: Some(&draft.candidate()), ..with }).await {
-                    Ok(()) => on_disk(&draft, Draft::take).await?,
+                    Ok(_) => on_disk(&draft, Draft::take).await?,
                     Err(why) => {
                         on_disk(&draft, Draft::discard).await?;
                         return Err(refused(why));
@@ -245,6 +272,14 @@ impl Work {
         let draft = spawn_blocking(move || Draft::new(&folder, file)).await;
         let draft = draft.map_err(|error| error.to_string())?;
         Ok((Arc::new(draft.map_err(|error| format!("{}: {error}", path.display()))?), turn))
+    }
+
+    async fn storage_turn(&self, path: &str, stream: &UnixStream) -> Result<Turn, String> {
+        match timeout(STORAGE_TURN_MAX, self.turn(format!("storage {path}"))).await {
+            Ok(_) if has_hung_up(stream) => Err(format!("{path}: the agent that asked is gone")),
+            Ok(turn) => Ok(turn),
+            Err(_) => Err(format!("{path} does not answer")),
+        }
     }
 
     /// Waits until nobody else has this turn.

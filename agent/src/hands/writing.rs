@@ -5,19 +5,14 @@ use std::fs::{File, Permissions};
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use nix::unistd::{Group, User};
-use rustix::fs::{
-    AtFlags, CWD, Mode, OFlags, ResolveFlags, fsync, linkat, mkdirat, openat, openat2, renameat,
-    statat, unlinkat,
-};
+use peerage_proto::hands::NewFile;
+use rustix::fs::{AtFlags, Mode, OFlags, fsync, linkat, openat, renameat, statat, unlinkat};
 use rustix::io::Errno;
 
-use super::words::NewFile;
-
-/// The mode of a folder that is made on the way to a file.
-const FOLDER_MODE: Mode = Mode::from_raw_mode(0o755);
+use super::folders;
 
 /// A file as it is to be, with its place. The place stays the same, whatever happens to the names above it.
 #[derive(Debug)]
@@ -68,44 +63,31 @@ impl Draft {
     pub(super) fn new(listed: &Path, file: NewFile) -> io::Result<Self> {
         let owner = Owner::of(&file)?;
         let below = file.path.strip_prefix(listed).map_err(io::Error::other)?.to_owned();
-        let flags = OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC;
-        // Whoever may change a folder above it could lead root elsewhere by a link.
-        let opened = openat2(CWD, listed, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS);
-        let mut folder = opened.map_err(|error| match error {
-            Errno::LOOP => {
-                let listed = listed.display();
-                io::Error::other(format!("{listed} is reached by a link: list the folder itself"))
-            }
-            error => error.into(),
-        })?;
-        let mut parts = below.components().peekable();
-        while let Some(part) = parts.next() {
-            let Component::Normal(name) = part else { break };
-            if parts.peek().is_none() {
-                return Ok(Self { file, owner, folder, name: name.to_owned() });
-            }
-            match mkdirat(&folder, name, FOLDER_MODE) {
-                Ok(()) | Err(Errno::EXIST) => {}
-                Err(error) => return Err(error.into()),
-            }
-            folder = openat(&folder, name, flags | OFlags::NOFOLLOW, Mode::empty())?;
-        }
-        Err(io::Error::other("it is no plain path"))
+        let parts = below.parent().zip(below.file_name());
+        let (between, name) = parts.ok_or_else(|| io::Error::other("it is no plain path"))?;
+        let folder = folders::open(folders::descend(folders::find(listed)?, between, true)?)?;
+        Ok(Self { file, owner, folder, name: name.to_owned() })
     }
 
-    /// A file of others with another text, and else as it is.
+    /// A file of others with another text, and else as it is. One that is not there counts as empty.
     ///
     /// # Errors
-    /// It is not there, or no plain file of text.
-    pub(super) fn changed(path: &Path, change: impl FnOnce(&str) -> String) -> io::Result<Self> {
+    /// It is no plain file of text.
+    pub(super) fn changed(
+        path: &Path,
+        change: impl FnOnce(&str) -> io::Result<String>,
+    ) -> io::Result<Self> {
         let file = NewFile { path: path.to_owned(), ..NewFile::default() };
         let mut draft = Self::new(Path::new("/"), file)?;
-        let mut found = draft.found()?.ok_or(io::ErrorKind::NotFound)?;
+        let Some(mut found) = draft.found()? else {
+            draft.file = NewFile { text: change("")?, mode: 0o644, ..draft.file };
+            return Ok(draft);
+        };
         let about = found.metadata()?;
         let mut old = String::new();
         found.read_to_string(&mut old)?;
         draft.owner = Owner { user: about.uid(), group: about.gid() };
-        draft.file = NewFile { text: change(&old), mode: about.mode() & 0o7777, ..draft.file };
+        draft.file = NewFile { text: change(&old)?, mode: about.mode() & 0o7777, ..draft.file };
         Ok(draft)
     }
 

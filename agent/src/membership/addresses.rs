@@ -61,7 +61,7 @@ async fn record(members: &Members, replica: &ReplicaHandle, addresses: &[Address
     if known.is_none_or(|me| me.addresses == addresses) {
         return;
     }
-    let actor = Actor { who: "peerage".into(), via: "agent".into() };
+    let actor = Actor::agent();
     let edit = Roster::addressing(addresses);
     let written = replica.write(member_path(&members.me), edit, actor, false).await;
     if let Err(error) = written {

@@ -55,7 +55,7 @@ impl Appeal {
         if self.own_record(Member::may_object) != Some(true) {
             return false;
         }
-        let actor = Actor { who: "peerage".into(), via: "agent".into() };
+        let actor = Actor::agent();
         let objecting = Roster::objecting(self.clock.now().wall_ms);
         let path = member_path(&self.members.me);
         match self.replica.write_by_any_clock(path, objecting, actor, false).await {

@@ -19,7 +19,7 @@ const MAKE_ROOM: &str = "take away what is not needed: `peerage settings unset P
                          status` shows how much lives, and a write that is refused what takes most";
 
 /// The kinds that end with the membership.
-pub(super) const OF_A_MEMBER: [NoticeKind; 13] = [
+pub(super) const OF_A_MEMBER: [NoticeKind; 14] = [
     NoticeKind::Removal,
     NoticeKind::Peers,
     NoticeKind::Store,
@@ -31,6 +31,7 @@ pub(super) const OF_A_MEMBER: [NoticeKind; 13] = [
     NoticeKind::Name,
     NoticeKind::Mirror,
     NoticeKind::Consumers,
+    NoticeKind::Notify,
     NoticeKind::Vitals,
     NoticeKind::Away,
 ];

@@ -68,7 +68,7 @@ async fn publish(members: &Members, replica: &ReplicaHandle) -> Result<bool, ()>
             false => Err(()),
         }
     };
-    match replica.transact(actor(), false, decide).await {
+    match replica.transact(Actor::agent(), false, decide).await {
         Err(Untransacted::Failed(error)) => {
             // What is wrong with the disk or the clock is told as a notice.
             debug!(%error, "this node's key for secrets is not published yet");
@@ -127,7 +127,7 @@ async fn give(members: &Members, replica: &ReplicaHandle, wraps: &BTreeSet<Wrap>
     let wrapped = edits.values().map(|edit| edit.set.len()).sum::<usize>();
     let mut all = wrapped == wanted;
     for (path, edit) in edits {
-        let written = replica.write(path, edit, actor(), false).await;
+        let written = replica.write(path, edit, Actor::agent(), false).await;
         if let Err(error) = written {
             debug!(%error, "a member does not get the keys of secrets yet");
             all = false;
@@ -142,13 +142,9 @@ async fn mend(replica: &ReplicaHandle) {
         let edits = mending(replica, &mut rand::rng());
         if edits.is_empty() { Err(()) } else { Ok(((), edits)) }
     };
-    match replica.transact(actor(), false, decide).await {
+    match replica.transact(Actor::agent(), false, decide).await {
         Ok(_) => warn!("a member had written over this node's keys of secrets"),
         Err(Untransacted::Decided(())) => {}
         Err(Untransacted::Failed(error)) => debug!(%error, "this node's keys are not mended yet"),
     }
-}
-
-fn actor() -> Actor {
-    Actor { who: "peerage".into(), via: "agent".into() }
 }

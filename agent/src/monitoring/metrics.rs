@@ -7,6 +7,7 @@
 use std::fmt::Write;
 
 use peerage_proto::api::members::{Member, MemberState};
+use peerage_proto::metrics;
 use peerage_proto::notice::NoticeKind;
 
 use crate::api::Figures;
@@ -129,7 +130,7 @@ pub const METRICS: &[Metric] = &[
     gauge(
         "peerage_consumers",
         Some("state"),
-        "Hooks and templates of this host by whether they have taken what is set.",
+        "Hooks, templates, storages and other consumers of this host by whether they have taken what is set.",
         |f| {
             let counts = f.consumers;
             vec![
@@ -138,6 +139,20 @@ pub const METRICS: &[Metric] = &[
                 labelled("failed", counts.failed),
             ]
         },
+    ),
+    gauge(
+        "peerage_notifications_waiting",
+        None,
+        "Notifications that this node has seen and their targets have not got yet.",
+        |f| one(f.notifications.waiting),
+    ),
+    counter("peerage_notifications_sent_total", "Notifications that this node has sent.", |f| {
+        one(f.notifications.sent)
+    }),
+    counter(
+        "peerage_notifications_given_up_total",
+        "Notifications that this node gave up, since they were too many or too old.",
+        |f| one(f.notifications.given_up),
     ),
     gauge(
         "peerage_settings_bytes",
@@ -258,6 +273,21 @@ pub(super) fn text(figures: &Figures) -> String {
         }
     }
     text
+}
+
+/// The figures for other formats.
+pub(super) fn samples(figures: &Figures) -> Vec<metrics::Sample> {
+    let of_metric = |metric: &'static Metric| {
+        (metric.read)(figures).into_iter().filter_map(|(of, value)| {
+            Some(metrics::Sample {
+                name: metric.name,
+                is_counter: metric.kind == MetricKind::Counter,
+                label: metric.label.map(|label| (label, of)),
+                value: value.parse().ok()?,
+            })
+        })
+    };
+    METRICS.iter().flat_map(of_metric).collect()
 }
 
 /// The value of a label, with what would end it or its line escaped.

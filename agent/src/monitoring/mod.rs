@@ -18,12 +18,14 @@ use axum::routing::get;
 use axum::{Json, Router};
 use peerage_proto::access::{Area, Resource, Verb};
 use peerage_proto::api::ApiError;
+use peerage_proto::metrics::Report;
 use serde_json::json;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::access::Asking;
 use crate::api::{Agent, admit};
+use crate::apply::Meter;
 use crate::http::{refused, signed_in};
 
 pub use metrics::{METRICS, Metric, MetricKind};
@@ -41,6 +43,20 @@ pub fn routes(agent: Agent, is_open: bool) -> Router {
         desk.figures(&asking).await.unwrap_or_else(|error| refused(&error))
     };
     Router::new().route("/healthz", get(health)).route("/metrics", get(figures)).with_state(desk)
+}
+
+/// Reads the same metrics for the servers to which this node sends them.
+pub fn meter(agent: Agent) -> Meter {
+    let started_ms = agent.now_ms();
+    Arc::new(move || {
+        let agent = agent.clone();
+        Box::pin(async move {
+            let samples = metrics::samples(&agent.figures().await.map_err(|error| error.message)?);
+            let (node, datacenter) = agent.names();
+            let datacenter = datacenter.unwrap_or_default();
+            Ok(Report { datacenter, node, started_ms, at_ms: agent.now_ms(), samples })
+        })
+    })
 }
 
 /// Where monitoring systems ask.

@@ -315,7 +315,7 @@ impl Found<'_> {
         edit: Edit,
         plan: &mut Plan,
     ) -> Result<(), String> {
-        let actor = Actor { who: "peerage".into(), via: "agent".into() };
+        let actor = Actor::agent();
         let written = trace.replica.write(&path, edit, actor, rand::random(), self.now);
         let (_, outputs) = written.map_err(|error| error.to_string())?;
         let Outputs { commit, .. } = outputs;

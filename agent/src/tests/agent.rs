@@ -110,7 +110,8 @@ impl Agent {
         std::fs::set_permissions(folder.path(), PermissionsExt::from_mode(0o755)).unwrap();
         let (replaced, renewals) = mpsc::channel(1);
         let place = KeyPlace { folder: folder.path().to_owned(), replaced };
-        let (Assembled { node, calls, .. }, links, store) = assembled(name, place).await;
+        let (Assembled { node, calls, dispatches, .. }, links, store) =
+            assembled(name, place).await;
         let rights = Rights::new(node.clone(), "peerage".into(), groups);
         let source = certs::Source::Own(Box::new(|| vec!["localhost".into(), "127.0.0.1".into()]));
         let certificate = WebCertificate::new(source, None, store, Clock::start());
@@ -120,7 +121,9 @@ impl Agent {
         let sign_in = SignIn::new(node.clone(), rights);
         let programs =
             Programs::new(None, None, Hands::at(folder.path().join("hands.sock")), folder.path());
-        let served = api::Agent::new(node.clone(), links, sign_in, standing, programs);
+        let served = api::Agent::new(node.clone(), links, sign_in, standing, programs.clone());
+        let meter = crate::monitoring::meter(served.clone());
+        programs.keep(&node, served.sign_in().rights(), meter, dispatches);
         let whole_life = CancellationToken::new();
         let pages = web::pages(served.clone());
         let router = http::router(served.clone(), pages, whole_life.clone());

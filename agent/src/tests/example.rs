@@ -1,5 +1,7 @@
 //! A request of each operation, made of what its fields are called.
 
+use std::net::UdpSocket;
+
 use data_encoding::BASE64;
 use peerage_proto::api::Operation;
 use peerage_proto::api::backup::MakeBackup;
@@ -24,6 +26,8 @@ pub(super) struct Examples {
     session: String,
     /// A backup, in Base64.
     backup: String,
+    /// The server of `metrics/graphite`.
+    _graphite: Option<UdpSocket>,
 }
 
 impl Examples {
@@ -57,7 +61,22 @@ impl Examples {
         };
         Client::new(&first.socket).save(&MakeBackup::default(), keep).await.unwrap();
         let backup = BASE64.encode(&backup);
-        Self { token, invite: text(&invite["id"]), stamp, grant, session, backup }
+        let graphite = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let port = graphite.local_addr().unwrap().port();
+        first
+            .do_it(&format!(
+                "settings set metrics/graphite type=graphite server=127.0.0.1 port={port}"
+            ))
+            .await;
+        Self {
+            token,
+            invite: text(&invite["id"]),
+            stamp,
+            grant,
+            session,
+            backup,
+            _graphite: Some(graphite),
+        }
     }
 
     /// What a field of this name may be in this operation; `None` where its default will do.
@@ -83,6 +102,7 @@ impl Examples {
             "name" if is_access => json!("other"),
             "node" => json!("pve-2"),
             "name" => json!("pve-7"),
+            "path" if operation.starts_with("test/") => json!("metrics/graphite"),
             "path" => json!("storages/nas1"),
             "field" => json!("size"),
             "since" => json!("1h"),

@@ -57,6 +57,7 @@ const TAKES: &[(&str, &str, &str, &str)] = &[
     ("DELETE", "settings/{*path}", "settings.modify", "/settings/x"),
     ("POST", "confirm/{*path}", "settings.modify", "/settings/x"),
     ("GET", "effects/{*path}", "settings.audit", "/settings/x"),
+    ("POST", "test/{*path}", "settings.modify", "/settings/x"),
     ("POST", "apply", "settings.modify", "any"),
     ("POST", "revert/{*path}", "settings.modify", "/settings/x"),
     ("POST", "revert", "settings.modify", "any"),

@@ -138,3 +138,27 @@ async fn who_joins_can_read_secrets_at_once() {
     let second = first.with_member("pve-2").await;
     reveals(&second, "hunter2").await;
 }
+
+#[tokio::test]
+async fn a_secret_goes_to_another_server_only_for_those_who_know_it() {
+    let agent = Agent::founder().await;
+    for words in [
+        "settings set notify/phone type=gotify server=http://127.0.0.1 token=hunter2",
+        "user add alice",
+        "role add writer settings.audit settings.modify",
+        "grant add --to user:alice --role writer --path /",
+    ] {
+        agent.do_it(words).await;
+    }
+    let token = agent.do_it("token create ci --user alice --scope all").await.out;
+    let who = format!("authorization: Bearer {}", token.trim());
+    for (set, status) in [
+        (json!({"server": "http://127.0.0.6"}), 403),
+        (json!({"disable": true}), 200),
+        (json!({"server": "http://127.0.0.6", "token": "her own"}), 200),
+    ] {
+        let body = json!({ "set": set }).to_string();
+        let answer = agent.ask_with("PATCH /api/v1/settings/notify/phone", &who, &body).await;
+        assert_eq!(answer.status, status, "{set}: {answer:?}");
+    }
+}

@@ -3,13 +3,27 @@
 use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
-use peerage_proto::api::effects::{Effect, ListEffects, Use};
+use peerage_proto::api::effects::{Effect, ListEffects, TestTarget, Tested, Use};
+use peerage_proto::api::settings::GetDocument;
+use peerage_proto::api::text::url_encoded;
+use peerage_proto::api::{ApiError, Operation};
+use peerage_proto::settings::TYPE;
 
-use super::page::coded;
+use super::page::{coded, wrong};
 use super::settings::{crumbs, page_of};
 use super::view::View;
 
 pub(super) async fn show(view: View, Path(path): Path<String>) -> Response {
+    page(view, path, None).await
+}
+
+/// Sends a test to a target, and tells on the same page what became of it.
+pub(super) async fn test(view: View, Path(path): Path<String>) -> Response {
+    let tested = view.ask(TestTarget { path: path.clone() }).await;
+    page(view, path, Some(tested)).await
+}
+
+async fn page(view: View, path: String, tested: Option<Result<Tested, ApiError>>) -> Response {
     let effects = match view.ask(ListEffects { path: path.clone() }).await {
         Ok(effects) => effects.all(),
         Err(error) => return view.failed(&error),
@@ -17,13 +31,29 @@ pub(super) async fn show(view: View, Path(path): Path<String>) -> Response {
     let words = &view.words().settings;
     let title = (words.effects_of)(&path);
     let latest = effects.iter().filter_map(|effect| effect.stamp.as_ref()).max();
+    let can_test = can_test(&view, &path).await;
     let content = html! {
         (crumbs(&view, &path))
         header.head {
             div { h1 { (title) } }
-            div.acts { a.btn href=(page_of(&path)) { (words.to_form) } }
+            div.acts {
+                @if can_test {
+                    form method="post" action={ "/effects/" (url_encoded(&path, true)) } {
+                        button.btn { (words.send_test) }
+                    }
+                }
+                a.btn href=(page_of(&path)) { (words.to_form) }
+            }
         }
         div.stack {
+            @match &tested {
+                Some(Ok(tested)) => div.notice.good role="status" {
+                    i.g.pass aria-hidden="true" {}
+                    div { p { ((words.test_sent)(&tested.node)) } }
+                },
+                Some(Err(error)) => (wrong(error)),
+                None => {}
+            }
             section.panel {
                 table.cards {
                     thead { tr { th { (words.node) } th { (words.held_there) } th { (words.programs_get) } } }
@@ -47,6 +77,14 @@ pub(super) async fn show(view: View, Path(path): Path<String>) -> Response {
         }
     };
     view.framed(&title, "settings", None, &content)
+}
+
+/// Whether a document is a target, and the reader may test it.
+async fn can_test(view: &View, path: &str) -> bool {
+    let test = TestTarget { path: path.to_owned() };
+    let document = view.ask(GetDocument { path: path.to_owned(), ..GetDocument::default() }).await;
+    document.is_ok_and(|document| TestTarget::fits(path, document.make().fields.get(TYPE)))
+        && view.why_not(TestTarget::VERB.on(test.resource())).is_none()
 }
 
 /// Whether a node holds the latest state that any node holds.

@@ -108,7 +108,7 @@ fn of_data_center(agent: &Agent) -> Router<Agent> {
         .route("/undo/{*path}", post(change::undo).get(first))
         .route("/confirm/{*path}", post(change::confirm).get(first))
         .route("/history/{*path}", get(history::show))
-        .route("/effects/{*path}", get(effects::show))
+        .route("/effects/{*path}", get(effects::show).post(effects::test))
         .route(backup::PATH, post(backup::save).get(first))
         .route("/conflicts", get(conflicts::show).post(conflicts::settle))
         .route("/reachability", get(reachability::show))

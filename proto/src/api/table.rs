@@ -58,6 +58,7 @@ macro_rules! operations {
             $crate::api::settings::RemoveDocument,
             $crate::api::trial::ConfirmTrial,
             $crate::api::effects::ListEffects,
+            $crate::api::effects::TestTarget,
             $crate::api::apply::ApplyDocuments,
             $crate::api::settings::Revert,
             $crate::api::going_back::RevertSettings,

@@ -134,6 +134,11 @@ thread_local! {
 }
 
 impl Actor {
+    /// The agent itself, where nobody asked it.
+    pub fn agent() -> Self {
+        Self { who: "peerage".into(), via: "agent".into() }
+    }
+
     /// The actor, in one place in memory for all of its changes that come one after the other.
     pub(super) fn shared(self) -> Arc<Self> {
         let known = |known: &Arc<Self>| **known == self;

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use serde_json::Value;
 
+use super::HostKey;
 use super::Roster;
 use super::acceptance::{self, Unaccepted};
 use super::name::{NodeName, cut};
@@ -90,6 +91,8 @@ pub struct Member {
     /// The key for which secrets are wrapped that it may read, as it says itself; none where it has not said
     /// so yet.
     pub sealing: Option<SealingId>,
+    /// The key of its SSH server, as it says itself; none where it has not said so.
+    pub host_key: Option<HostKey>,
     /// When it was admitted; the latest time, if several members admitted it.
     pub admitted: Stamp,
     /// Since when it has belonged without a break: a node that is admitted again while it belongs,
@@ -122,7 +125,6 @@ pub struct Member {
     pub removals: Vec<Removal>,
     /// Whether it objects to that.
     pub(super) objects: bool,
-    /// Whether it is out whatever it says.
     pub(super) is_final: bool,
 }
 
@@ -184,6 +186,7 @@ impl Member {
             addresses,
             seen,
             sealing: sealing(id, document),
+            host_key: HostKey::of(id, document),
             admitted,
             since: place.as_ref().map_or(admitted.at, |place| place.since),
             claim,

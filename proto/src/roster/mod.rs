@@ -11,6 +11,7 @@
 mod acceptance;
 mod events;
 mod evidence;
+mod host_key;
 mod invites;
 mod member;
 mod name;
@@ -31,6 +32,7 @@ use crate::replica::{Document, Path, Replica};
 pub use self::acceptance::Unaccepted;
 pub use self::events::RosterEvent;
 pub use self::evidence::{admission_chain, admissions_by, ending_of, endings_in, is_admission};
+pub use self::host_key::HostKey;
 pub use self::invites::InviteRecord;
 pub use self::member::{Ending, JOIN_DOOR, Member, SEEN_MAX, Standing, USED_MAX, publishing};
 pub use self::name::{

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use super::Condition;
 use crate::address::HostName;
 use crate::replica::Path;
 
@@ -191,8 +192,7 @@ pub(super) const TIME_ZONE: &Form =
 
 pub(super) const MATCH: &Form =
     &Form::new("regex:FIELD=PATTERN or exact:FIELD=VALUE", "exact:node=pve-1", |text| {
-        let rest = text.strip_prefix("regex:").or_else(|| text.strip_prefix("exact:"));
-        rest.and_then(|rest| rest.split_once('=')).is_some_and(|(field, _)| !field.is_empty())
+        Condition::read(text).is_some()
     });
 
 pub(super) const SECRET: &Form =
@@ -286,6 +286,7 @@ mod tests {
             (CERTIFICATES, "-----BEGIN CERTIFICATE-----MII-----END CERTIFICATE-----"),
             (TIME_ZONE, "Europe/../x"),
             (MATCH, "node=pve-1"),
+            (MATCH, "regex:node=(pve"),
             (SECRET, ""),
         ] {
             assert!(!form.fits(wrong), "{}: {wrong}", form.expected);

@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::check::{Fields, TYPE};
 use super::{Kind, Rule, Section};
+use crate::sealing::is_sealed;
 
 /// A document names another one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -126,9 +127,26 @@ fn visit_value(
     }
 }
 
-/// The documents whose secrets a document has nodes write into a file.
-pub fn secrets_given(path: &str, fields: &Fields) -> Vec<String> {
-    let is_template = Section::of(path).is_some_and(|section| section.name == "templates");
-    let given = fields.get("secrets").filter(|_| is_template).and_then(|given| given.as_array());
-    given.into_iter().flatten().filter_map(|path| Some(path.as_str()?.to_owned())).collect()
+/// The documents whose secrets a write would bring to a place that the writer chooses: into the file of a template,
+/// or to another server or unit than the one that they were set for.
+pub fn secrets_given(path: &str, before: &Fields, now: &Fields) -> Vec<String> {
+    let leads: fn(&&&str) -> bool = match Section::of(path).map(|section| section.name) {
+        Some("templates") => {
+            let given = now.get("secrets").and_then(|given| given.as_array()).into_iter().flatten();
+            return given.filter_map(|path| Some(path.as_str()?.to_owned())).collect();
+        }
+        Some("metrics" | "notify") => {
+            |name| !["author", "comment", "disable", "interval", "mailto", "nodes"].contains(name)
+        }
+        Some("storage") => |name| ["options", "server", "share", "subdir", "type"].contains(name),
+        Some("credentials") => |name| ["nodes", "units"].contains(name),
+        _ => return Vec::new(),
+    };
+    let mut leading = before.keys().chain(now.keys()).filter(leads);
+    // A secret that the writer gives is not sealed yet. One that comes back out of history is.
+    let mut sealed =
+        now.iter().filter(|(_, value)| is_sealed(value)).map(|(name, _)| name).peekable();
+    let differs = |name: &&str| before.get(name) != now.get(name);
+    let is_given = sealed.peek().is_some() && (sealed.any(differs) || leading.any(differs));
+    is_given.then(|| path.to_owned()).into_iter().collect()
 }

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{Fault, Section, faults, renamed};
+use super::{Fault, Kind, Section, TYPE, faults, renamed};
 use crate::id::NodeId;
 use crate::replica::{Document, Field, Path};
 use crate::roster::Roster;
@@ -80,6 +81,11 @@ pub fn for_node(
     node: &NodeId,
 ) -> Option<BTreeMap<String, Value>> {
     let fields = for_programs(path, document, roster);
+    is_for(&fields, roster, node).then_some(fields)
+}
+
+/// Whether a document with these fields is turned on, and names this node or no nodes at all.
+pub fn is_for(fields: &BTreeMap<String, Value>, roster: &Roster, node: &NodeId) -> bool {
     let name = roster.name_of(node);
     let is_own = |named: &Value| {
         named.as_str().is_some_and(|named| named == name || named == node.to_string())
@@ -87,5 +93,29 @@ pub fn for_node(
     let is_off = fields.get("disable").and_then(Value::as_bool).unwrap_or(false);
     let nodes = fields.get("nodes").and_then(Value::as_array);
     let is_for_others = nodes.is_some_and(|nodes| !nodes.iter().any(is_own));
-    (!is_off && !is_for_others).then_some(fields)
+    !is_off && !is_for_others
+}
+
+/// The fields of a document as a type of the rules. Missing fields get the defaults of their section.
+///
+/// # Errors
+/// The fields are not of that type, in words.
+pub fn typed<T: DeserializeOwned>(
+    path: &str,
+    mut fields: BTreeMap<String, Value>,
+) -> Result<T, String> {
+    if let Some(section) = Section::of(path) {
+        let of_type = fields.get(TYPE).and_then(|name| section.of_type(name.as_str()?));
+        for rule in section.rules(of_type) {
+            let default = rule.default.and_then(|default| match rule.kind {
+                Kind::Switch | Kind::Whole(..) => default.parse().ok(),
+                _ => Some(Value::from(default)),
+            });
+            if let Some(default) = default {
+                fields.entry(rule.name.to_owned()).or_insert(default);
+            }
+        }
+    }
+    serde_json::from_value(Value::Object(fields.into_iter().collect()))
+        .map_err(|error| format!("its document does not fit: {error}"))
 }

@@ -120,6 +120,8 @@ impl Host {
             .arg(format!("--machine={}", self.machine))
             .arg(format!("--hostname={}", self.name))
             .arg(format!("--network-namespace-path={}", self.namespace.path()))
+            // For the firewall of its own network namespace.
+            .arg("--capability=CAP_NET_ADMIN")
             .arg("--directory")
             .arg(self.disk.root());
         if let Some(volume) = &self.volume {

@@ -63,3 +63,27 @@ fn systemd_gives_a_unit_its_secret_from_the_settings() {
     assert_eq!(run("app.service").exits(0).stdout, "hunter2");
     assert_ne!(run("other.service").code, 0, "a unit that may not have it does not start");
 }
+
+#[test]
+fn ssh_and_the_firewall_know_the_members_as_the_example_of_the_package_says() {
+    let Some(kit) = Kit::here() else { return };
+    let site = Site::founded(&kit, 2);
+    let (host, other) = (&site[0], &site[1]);
+    other.shell("ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/ssh_host_ed25519_key");
+    let key = other.shell("cut -d' ' -f2 /etc/ssh/ssh_host_ed25519_key.pub");
+    host.shell("sed -i 's/^#    //' /etc/peerage/hands.toml");
+    host.shell("peerage settings set hosts domain=example.org known-hosts=true nftables=true");
+
+    let said = |line: &str| host.run(&["sh", "-c", line]).stdout;
+    let address = || said("grep pve-2.example.org /etc/hosts | head -1 | cut -d' ' -f1");
+    let address = until("the name is known", LATER, address, |address| !address.is_empty());
+    let ssh = || said("ssh-keygen -F pve-2.example.org -f /etc/ssh/ssh_known_hosts");
+    let sets = || said("nft list table inet filter");
+    until("SSH knows the key", LATER, ssh, |known| known.contains(&key));
+    until("the firewall knows the address", LATER, sets, |sets| sets.contains(address.trim()));
+
+    host.shell("peerage remove pve-2");
+    until("SSH forgets it", LATER, ssh, String::is_empty);
+    let is_gone = |sets: &String| sets.contains("elements") && !sets.contains(address.trim());
+    until("the firewall forgets it", LATER, sets, is_gone);
+}

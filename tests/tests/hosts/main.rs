@@ -6,6 +6,7 @@ mod disk;
 mod hands;
 mod installing;
 mod package;
+mod storages;
 mod supervision;
 mod terminal;
 mod unit;

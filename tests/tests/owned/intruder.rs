@@ -587,6 +587,7 @@ impl Intruder {
                 StreamKind::Vitals
                 | StreamKind::Digest
                 | StreamKind::Detour
+                | StreamKind::Notify
                 | StreamKind::Trial => {
                     mesh.send_message(other, kind, noise);
                 }

@@ -1,7 +1,8 @@
-//! `status`: whether a document has reached the programs of each node.
+//! `status`: whether a document has reached the programs of each node. `test`: whether a target takes what a
+//! node sends.
 
 use clap::Args;
-use peerage_proto::api::effects::{Effect, ListEffects};
+use peerage_proto::api::effects::{Effect, ListEffects, TestTarget};
 
 use super::super::table::Table;
 use super::super::text::{UNKNOWN, or_unknown};
@@ -31,6 +32,21 @@ pub(super) async fn status(args: StatusArgs, client: &Client, console: &mut Cons
         unused => format!("; on {unused} of them nothing uses it"),
     };
     console.say(format_args!("as it is set on {good} of {} nodes{files}", effects.len()));
+    Ok(())
+}
+
+#[derive(Debug, Args)]
+pub struct TestArgs {
+    /// The target, such as notify/ops or metrics/influx
+    path: String,
+}
+
+pub(super) async fn test(args: TestArgs, client: &Client, console: &mut Console) -> Outcome {
+    let tested = console.attend("sending", client.call(&TestTarget { path: args.path })).await?;
+    if console.wants_json() {
+        return console.json(&tested);
+    }
+    console.say(format_args!("{} sent a test to {}", tested.node, tested.path));
     Ok(())
 }
 

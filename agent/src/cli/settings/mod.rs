@@ -71,6 +71,8 @@ pub enum SettingsCommand {
     Lag,
     /// Tell whether a document has reached the programs of each node, and if not, why
     Status(effects::StatusArgs),
+    /// Send a test notification, or the metrics, from this node to a target now
+    Test(effects::TestArgs),
     /// Print each change as it comes
     Watch(watch::WatchArgs),
     /// Write all documents of a file or a folder (TOML, YAML or JSON), or none
@@ -109,6 +111,7 @@ pub(super) async fn run(
         SettingsCommand::Verify => going_back::verify(client, console).await,
         SettingsCommand::Lag => lag::lag(client, console).await,
         SettingsCommand::Status(args) => effects::status(args, client, console).await,
+        SettingsCommand::Test(args) => effects::test(args, client, console).await,
         SettingsCommand::Watch(args) => watch::watch(args, client, console).await,
         SettingsCommand::Apply(args) => files::apply(args, client, console).await,
         SettingsCommand::Diff(args) => files::diff(args, client, console).await,

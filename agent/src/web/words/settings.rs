@@ -91,8 +91,10 @@ texts! {
         no_answer: "no answer", "沒有回應";
         latest_state: "the latest state", "最新內容";
         older_state: "an older state, or none", "較舊的內容，或沒有此文件";
-        not_as_set: "does not say what is set", "與設定不符";
+        not_as_set: "is not as set", "與設定不符";
         not_used: "nothing uses it", "未使用";
+        send_test: "Send a test", "傳送測試";
+        test_sent(&str): |node| format!("{node} sent a test."), |node| format!("{node} 已傳送測試。");
         uses_help:
             "Programs of a host get settings as files, by templates and by hooks: `peerage guide using-settings` tells how.",
             "主機上的程式可經由檔案、範本與 hooks 取得設定：請見 `peerage guide using-settings`。";

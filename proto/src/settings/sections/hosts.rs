@@ -30,6 +30,20 @@ pub(super) const HOSTS: Section = Section {
             "Further names, each with its addresses",
             "其他名稱與其位址",
         ),
+        Rule::new(
+            "known-hosts",
+            Kind::Switch,
+            "Tell SSH the host keys of the members",
+            "將成員的主機金鑰提供給 SSH",
+        )
+        .or("false"),
+        Rule::new(
+            "nftables",
+            Kind::Switch,
+            "Keep the addresses of the members in sets of nftables",
+            "將成員的位址放入 nftables 集合",
+        )
+        .or("false"),
         NODES,
         DISABLE,
         COMMENT,

@@ -1,13 +1,24 @@
 //! Where the metrics of the Data Center are sent.
 
 use super::super::form::{FOLDER, HOST, ID, LINE, SECRET};
-use super::{COMMENT, DISABLE, Kind, PORT, Rule, Section, Type, help, of_type};
+use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, help, of_type};
 
 pub(super) const METRICS: Section = Section {
     name: "metrics",
     help: help("Where the metrics of the Data Center are sent", "資料中心指標的傳送目標"),
     id: Some(ID),
-    fields: &[DISABLE, COMMENT],
+    fields: &[
+        Rule::new(
+            "interval",
+            Kind::Whole(1, 3600),
+            "How often each node sends, in seconds",
+            "各節點傳送的間隔（秒）",
+        )
+        .or("10"),
+        NODES,
+        DISABLE,
+        COMMENT,
+    ],
     types: TYPES,
 };
 
@@ -54,8 +65,8 @@ const INFLUXDB: &[Rule] = &[
     Rule::new("port", PORT, "The port", "連接埠").required(),
     Rule::new("influxdbproto", Kind::Choice(&["udp", "http", "https"]), "The protocol", "通訊協定")
         .or("udp"),
-    Rule::new("organization", Kind::Text(LINE), "The organization", "組織"),
-    Rule::new("bucket", Kind::Text(LINE), "The bucket", "儲存區"),
+    Rule::new("organization", Kind::Text(LINE), "The organization", "組織").or("peerage"),
+    Rule::new("bucket", Kind::Text(LINE), "The bucket", "儲存區").or("peerage"),
     Rule::new("token", Kind::Text(SECRET), "The access token", "存取權杖").secret(),
     Rule::new(
         "verify-certificate",

@@ -14,17 +14,29 @@ pub(super) const NOTIFY: Section = Section {
 const TARGETS: &[&str] = &["sendmail", "smtp", "gotify", "webhook"];
 
 const TYPES: &[Type] = &[
-    of_type("gotify", "A Gotify server", "Gotify 伺服器", &[GOTIFY]),
+    of_type("gotify", "A Gotify server", "Gotify 伺服器", &[GOTIFY, SENDERS]),
     of_type(
         "matcher",
         "Which notifications go to which targets",
         "哪些通知傳送到哪些目標",
         &[MATCHER],
     ),
-    of_type("sendmail", "Mail by the sendmail of the node", "以節點的 sendmail 寄信", &[MAIL]),
-    of_type("smtp", "Mail by a mail server", "以郵件伺服器寄信", &[SMTP, MAIL]),
-    of_type("webhook", "An HTTP request", "HTTP 請求", &[WEBHOOK]),
+    of_type(
+        "sendmail",
+        "Mail by the sendmail of the node",
+        "以節點的 sendmail 寄信",
+        &[MAIL, SENDERS],
+    ),
+    of_type("smtp", "Mail by a mail server", "以郵件伺服器寄信", &[SMTP, MAIL, SENDERS]),
+    of_type("webhook", "An HTTP request", "HTTP 請求", &[WEBHOOK, SENDERS]),
 ];
+
+const SENDERS: &[Rule] = &[Rule::new(
+    "nodes",
+    Kind::List(&Kind::Node),
+    "The nodes that send to it, for all others too; any node where the field is missing",
+    "代表所有節點傳送的節點；未設定時為任一節點",
+)];
 
 const MAIL: &[Rule] = &[
     Rule::new("mailto", Kind::List(&Kind::Text(EMAIL)), "Who gets the mail", "收件者").required(),
@@ -94,7 +106,7 @@ const MATCHER: &[Rule] = &[
     Rule::new(
         "match-field",
         Kind::List(&Kind::Text(MATCH)),
-        "Only notifications whose fields match this",
+        "Only notifications whose kind, node or path match this",
         "欄位條件",
     ),
     Rule::new(

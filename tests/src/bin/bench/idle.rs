@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_tests::figures::quantile;
-use peerage_tests::process::{cpu_seconds, rss_bytes, written_bytes};
+use peerage_tests::process::{cpu_seconds, rss_bytes, wake_ups, written_bytes};
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
@@ -23,6 +23,7 @@ const DOCUMENT_BYTES: usize = 1024;
 /// The meters of an agent that only grow.
 struct Meter {
     cpu_seconds: f64,
+    wake_ups: f64,
     written_bytes: f64,
     traffic_bytes: Option<f64>,
 }
@@ -33,6 +34,7 @@ impl Meter {
         let sum = traffic["bytes_in"].as_f64().zip(traffic["bytes_out"].as_f64());
         Self {
             cpu_seconds: cpu_seconds(agent.pid()),
+            wake_ups: wake_ups(agent.pid()),
             written_bytes: written_bytes(agent.pid()),
             traffic_bytes: sum.map(|(bytes_in, bytes_out)| bytes_in + bytes_out),
         }
@@ -43,6 +45,7 @@ impl Meter {
 pub(crate) fn idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
     thread::sleep(SETTLE);
     let (mut cpu, mut rss, mut disk, mut traffic) = (vec![], vec![], vec![], vec![]);
+    let mut woken = Vec::new();
     for _ in 0..runs {
         let before: Vec<_> = fleet.iter().map(Meter::read).collect();
         let started = Instant::now();
@@ -52,6 +55,7 @@ pub(crate) fn idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, Strin
             let after = Meter::read(agent);
             cpu.push((after.cpu_seconds - before.cpu_seconds) / seconds * 100.0);
             disk.push((after.written_bytes - before.written_bytes) / seconds * 60.0);
+            woken.push((after.wake_ups - before.wake_ups) / seconds);
             rss.push(rss_bytes(agent.pid()));
             if let (Some(after), Some(before)) = (after.traffic_bytes, before.traffic_bytes) {
                 traffic.push((after - before) / seconds);
@@ -63,6 +67,7 @@ pub(crate) fn idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, Strin
     let mean = cpu.iter().sum::<f64>() / cpu.len() as f64;
     cell("idle, per agent: CPU (mean)", format!("{mean:.2} %"));
     cell("idle, per agent: memory (RSS)", megabytes(quantile(&rss, 0.5)));
+    cell("idle, per agent: wake-ups", format!("{:.1}/s", quantile(&woken, 0.5)));
     let rate = match traffic.is_empty() {
         true => "not told".to_owned(),
         false => format!("{:.0} B/s", quantile(&traffic, 0.5)),

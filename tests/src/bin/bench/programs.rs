@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use peerage_tests::figures::quantile;
 use peerage_tests::hands::Hands;
+use peerage_tests::servers::{Protocol, Server};
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
@@ -32,7 +34,14 @@ pub(crate) fn programs(nodes: usize, runs: usize, cell: &mut impl FnMut(&str, St
         .map(|agent| {
             fs::create_dir(agent.file("conf")).expect("a folder of the bench can be made");
             let folder = format!("[[folder]]\npath = {:?}\n", agent.file("conf"));
-            Hands::beside(agent, &(folder + "[command.none]\nrun = ['true']\n"))
+            let follow = |name| format!("[follow.{name}]\nfile = {:?}\n", agent.file(name));
+            let followed =
+                ["hosts", "known-hosts", "nftables", "time", "trust"].map(follow).concat();
+            let storage = format!("[storage]\nfolders = [{:?}]\n", fleet[0].file("conf"));
+            Hands::beside(
+                agent,
+                &format!("{folder}{followed}{storage}[command.none]\nrun = ['true']\n"),
+            )
         })
         .collect();
     fleet[0].set("app/web", json!({"port": 0}));
@@ -63,8 +72,27 @@ pub(crate) fn programs(nodes: usize, runs: usize, cell: &mut impl FnMut(&str, St
             measured.push(until_all(&agents, started, |agent| says(file(agent), &text)));
         }
         cell(row, cell_ms(&measured));
+        let ms: Vec<f64> = measured.iter().map(|took| took.as_secs_f64() * 1e3).collect();
+        cell(&format!("{row}, p99"), format!("{:.0} ms", quantile(&ms, 0.99)));
     }
+    let _server = turn_on_the_rest(&fleet[0]);
     idle::idle(&fleet, runs, &mut |row, figure| {
-        cell(&format!("{row}, with a mirror, a hook and a template"), figure);
+        cell(&format!("{row}, with all consumers on"), figure);
     });
+}
+
+/// Turns on one consumer of each other kind. Answers with the server that they send to.
+fn turn_on_the_rest(agent: &Agent) -> Server {
+    let server = Server::start(Protocol::Http);
+    let (port, url) = (server.port, format!("http://127.0.0.1:{}", server.port));
+    let metrics =
+        json!({"type": "influxdb", "influxdbproto": "http", "server": "127.0.0.1", "port": port});
+    agent.set("hosts", json!({"known-hosts": true, "nftables": true}));
+    agent.set("time", json!({"servers": ["192.0.2.1"]}));
+    agent.set("trust/own", json!({"certificates": server.certificate}));
+    agent.set("storage/local", json!({"type": "dir", "path": agent.file("conf/local")}));
+    agent.set("metrics/influx", metrics);
+    agent.set("notify/hook", json!({"type": "webhook", "method": "post", "url": url}));
+    agent.set("notify/all", json!({"type": "matcher", "target": ["hook"]}));
+    server
 }

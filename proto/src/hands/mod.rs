@@ -1,14 +1,21 @@
 //! What the agent asks of its hands, and what they answer: one line of JSON each way on one connection.
 
+mod section;
+mod storage;
+
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+pub use section::Followed;
+pub use storage::{Layout, MOUNT_SECONDS, MountUnit, Storage};
+
 /// How long a request may be, in bytes.
-pub(super) const REQUEST_BYTES_MAX: u64 = 16 * 1024 * 1024;
+pub const REQUEST_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// How long an answer may be, in bytes.
-pub(super) const ANSWER_BYTES_MAX: u64 = 64 * 1024;
+pub const ANSWER_BYTES_MAX: u64 = 64 * 1024;
 
 /// A request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +42,20 @@ pub enum Request {
         texts: Vec<Text>,
         /// Whether the host took these texts before, so that nothing is to be run if they are there.
         is_known: bool,
+    },
+    /// Tell whether root turned storages on.
+    Mounts,
+    /// Mount a storage or make its folder, and look whether it answers, if root turned storages on.
+    Mount {
+        /// Its name.
+        id: String,
+        /// What its document says.
+        storage: Box<Storage>,
+    },
+    /// Unmount all storages that were mounted so, but for these.
+    Unmount {
+        /// The storages that stay, by name, each with its folder where that is known.
+        but: BTreeMap<String, Option<String>>,
     },
 }
 
@@ -70,9 +91,12 @@ pub struct NewFile {
 /// An answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Answer {
-    /// It is done. For a file: whether it said something else before.
-    Done { changed: bool },
+pub enum Answer {
+    /// It is done.
+    Done {
+        /// For a file: whether it said something else before.
+        changed: bool,
+    },
     /// Root did not turn it on.
     Off,
     /// It is not done, and why.

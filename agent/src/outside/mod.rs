@@ -1,0 +1,112 @@
+//! Servers that are no members: those that take notifications and metrics.
+//!
+//! Settings say where they are, so nothing that an HTTP server answers is shown but its status, and no redirect is
+//! followed. The caller bounds the time. Errors are words for people, and quote no secret.
+
+mod mail;
+mod tls;
+mod web;
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::select_ok;
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+pub use mail::compose;
+
+/// How many names are looked up at once. Each holds a thread, and the mesh needs threads for its own names.
+const LOOKUPS_MAX: usize = 2;
+
+/// How many addresses of a server are tried, and how long after each other (RFC 8305, section 5).
+const ADDRESSES_MAX: usize = 8;
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
+/// The way to such servers. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Outside {
+    lookups: Arc<Semaphore>,
+    roots: Arc<tls::Roots>,
+}
+
+impl Default for Outside {
+    fn default() -> Self {
+        Self { lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)), roots: Arc::default() }
+    }
+}
+
+impl Outside {
+    /// Sends a text on a connection of its own.
+    ///
+    /// # Errors
+    /// The server cannot be reached, or hangs up.
+    pub async fn send_text(&self, host: &str, port: u16, text: &str) -> Result<(), String> {
+        let mut stream = self.connect(host, port).await?;
+        stream
+            .write_all(text.as_bytes())
+            .await
+            .map_err(|error| format!("the server hung up: {error}"))
+    }
+
+    /// Sends packets of UDP. Nothing tells that they arrived.
+    ///
+    /// # Errors
+    /// This host knows at once that the server cannot be reached.
+    pub async fn send_packets(
+        &self,
+        host: &str,
+        port: u16,
+        packets: &[String],
+    ) -> Result<(), String> {
+        let to = self.addresses(host, port).await?[0];
+        let sending = async {
+            let socket = match to {
+                SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?,
+                SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?,
+            };
+            socket.connect(to).await?;
+            for packet in packets {
+                socket.send(packet.as_bytes()).await?;
+            }
+            Ok(())
+        };
+        sending.await.map_err(unreached)
+    }
+
+    async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, String> {
+        let attempt = |(nth, address): (u32, SocketAddr)| {
+            Box::pin(async move {
+                sleep(ATTEMPT_DELAY * nth).await;
+                TcpStream::connect(address).await
+            })
+        };
+        let attempts = select_ok((0..).zip(self.addresses(host, port).await?).map(attempt));
+        attempts.await.map(|(stream, _)| stream).map_err(unreached)
+    }
+
+    /// The addresses of a server; at least one.
+    async fn addresses(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
+        if let Ok(ip) = host.parse() {
+            return Ok(vec![SocketAddr::new(ip, port)]);
+        }
+        let (turn, host) = (self.lookups.clone().acquire_owned().await, host.to_owned());
+        let found = spawn_blocking(move || {
+            let _turn = turn;
+            (host, port).to_socket_addrs()
+        });
+        match found.await.map_err(|error| error.to_string())? {
+            Ok(found) if found.len() > 0 => Ok(found.take(ADDRESSES_MAX).collect()),
+            Ok(_) => Err("the name of the server has no address".to_owned()),
+            Err(error) => Err(format!("the name of the server does not resolve: {error}")),
+        }
+    }
+}
+
+fn unreached(error: std::io::Error) -> String {
+    format!("the server cannot be reached: {error}")
+}

@@ -1,0 +1,54 @@
+//! A condition on one field of a notification, as matchers write it.
+
+use regex_lite::{Regex, RegexBuilder};
+use serde::Deserialize;
+
+/// How long a condition may be, and how large its compiled pattern, in bytes.
+const TEXT_BYTES_MAX: usize = 1024;
+const PATTERN_BYTES_MAX: usize = 16 * 1024;
+
+/// `exact:FIELD=VALUE,VALUE` or `regex:FIELD=PATTERN`.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Condition {
+    /// The name of the field.
+    pub field: String,
+    wanted: Wanted,
+}
+
+#[derive(Debug, Clone)]
+enum Wanted {
+    OneOf(String),
+    Pattern(Regex),
+}
+
+impl Condition {
+    /// Whether it holds for this value of its field.
+    pub fn holds(&self, value: &str) -> bool {
+        match &self.wanted {
+            Wanted::OneOf(values) => values.split(',').any(|one| one.trim() == value),
+            Wanted::Pattern(pattern) => pattern.is_match(value),
+        }
+    }
+
+    pub(super) fn read(text: &str) -> Option<Self> {
+        let (manner, rest) = text.split_once(':').filter(|_| text.len() <= TEXT_BYTES_MAX)?;
+        let (field, value) = rest.split_once('=').filter(|(field, _)| !field.is_empty())?;
+        let wanted = match manner {
+            "exact" => Wanted::OneOf(value.to_owned()),
+            "regex" => Wanted::Pattern(
+                RegexBuilder::new(value).size_limit(PATTERN_BYTES_MAX).build().ok()?,
+            ),
+            _ => return None,
+        };
+        Some(Self { field: field.to_owned(), wanted })
+    }
+}
+
+impl TryFrom<String> for Condition {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        Self::read(&text).ok_or_else(|| format!("{text:.80} is no condition"))
+    }
+}

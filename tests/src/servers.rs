@@ -1,0 +1,197 @@
+//! Servers on the loopback that take mail, HTTP requests and plain text, and keep what they get.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+use data_encoding::BASE64_MIME;
+use flate2::read::GzDecoder;
+use rustls::pki_types::PrivatePkcs8KeyDer;
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+
+use crate::patience::{LATER, until};
+
+/// What a server speaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protocol {
+    /// HTTP/1.1.
+    Http,
+    /// The same in TLS.
+    Https,
+    /// SMTP, with STARTTLS for a client that wants it.
+    Smtp,
+    /// SMTP in TLS.
+    Smtps,
+    /// It only reads.
+    Text,
+    /// It writes one line that never ends.
+    Endless,
+}
+
+/// A server, until it is dropped.
+#[derive(Debug)]
+pub struct Server {
+    /// Its port.
+    pub port: u16,
+    /// Its certificate for `localhost`, in PEM.
+    pub certificate: String,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    tls: Arc<ServerConfig>,
+    got: Mutex<Vec<String>>,
+    is_away: AtomicBool,
+    is_over: AtomicBool,
+}
+
+trait Stream: Read + Write {}
+impl<T: Read + Write> Stream for T {}
+
+impl Server {
+    /// Starts one.
+    pub fn start(protocol: Protocol) -> Self {
+        let made =
+            rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("it is a name");
+        let (der, key) =
+            (made.cert.der().clone(), PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
+        let certificate = format!(
+            "-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n",
+            BASE64_MIME.encode(&der)
+        );
+        let tls =
+            ServerConfig::builder().with_no_client_auth().with_single_cert(vec![der], key.into());
+        let tls = Arc::new(tls.expect("the key is that of the certificate"));
+        let shared = Arc::new(Shared {
+            tls,
+            got: Mutex::default(),
+            is_away: false.into(),
+            is_over: false.into(),
+        });
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
+        let (port, own) = (listener.local_addr().expect("it listens").port(), shared.clone());
+        thread::spawn(move || {
+            let streams = listener.incoming().flatten().take_while(|_| !own.is_over.load(SeqCst));
+            for stream in streams.filter(|_| !own.is_away.load(SeqCst)) {
+                let own = own.clone();
+                thread::spawn(move || own.serve(protocol, stream));
+            }
+        });
+        Self { port, certificate, shared }
+    }
+
+    /// While it is away, it hangs up on all callers.
+    pub fn set_away(&self, is_away: bool) {
+        self.shared.is_away.store(is_away, SeqCst);
+    }
+
+    /// All that the client said, for each mail, request or text that it took.
+    pub fn got(&self) -> Vec<String> {
+        self.shared.got.lock().expect("no thread fails with it").clone()
+    }
+
+    /// Waits for the first of these that has all of these words.
+    #[track_caller]
+    pub fn gets(&self, words: &[&str]) -> String {
+        let fits = |one: &String| words.iter().all(|word| one.contains(word));
+        let got = until(
+            &format!("the server gets {words:?}"),
+            2 * LATER,
+            || self.got(),
+            |got| got.iter().any(fits),
+        );
+        got.into_iter().find(fits).expect("it was just found")
+    }
+
+    /// How often it got these words.
+    pub fn count(&self, words: &str) -> usize {
+        self.got().concat().matches(words).count()
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.shared.is_over.store(true, SeqCst);
+        // This wakes the thread that listens.
+        let _ = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port));
+    }
+}
+
+impl Shared {
+    fn serve(&self, protocol: Protocol, stream: TcpStream) -> io::Result<()> {
+        let mut stream: Box<dyn Stream> = Box::new(stream);
+        match protocol {
+            Protocol::Http => self.http(stream),
+            Protocol::Https => self.http(self.secure(stream)?),
+            Protocol::Smtp => self.smtp(stream),
+            Protocol::Smtps => self.smtp(self.secure(stream)?),
+            Protocol::Text => io::read_to_string(stream).map(|text| self.keep(text)),
+            Protocol::Endless => io::copy(&mut io::repeat(b'2'), &mut stream).map(drop),
+        }
+    }
+
+    fn secure(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
+        let connection = ServerConnection::new(self.tls.clone()).map_err(io::Error::other)?;
+        Ok(Box::new(StreamOwned::new(connection, stream)))
+    }
+
+    fn http(&self, stream: Box<dyn Stream>) -> io::Result<()> {
+        let mut stream = BufReader::new(stream);
+        let head = read_up_to(&mut stream, "\r\n\r\n")?;
+        let length =
+            head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        let body = (&mut stream).take(length.unwrap_or(0));
+        let body = match head.contains("content-encoding: gzip") {
+            true => io::read_to_string(GzDecoder::new(body))?,
+            false => io::read_to_string(body)?,
+        };
+        self.keep(head + &body);
+        stream.get_mut().write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+    }
+
+    fn smtp(&self, mut stream: Box<dyn Stream>) -> io::Result<()> {
+        stream.write_all(b"220 localhost\r\n")?;
+        let (mut stream, mut said) = (BufReader::new(stream), String::new());
+        loop {
+            let line = read_up_to(&mut stream, "\r\n")?;
+            said += &line;
+            let answer = match line.split_whitespace().next().unwrap_or_default() {
+                "EHLO" => "250-localhost\r\n250-STARTTLS\r\n250 AUTH PLAIN\r\n",
+                "STARTTLS" => {
+                    stream.get_mut().write_all(b"220 go on\r\n")?;
+                    stream = BufReader::new(self.secure(stream.into_inner())?);
+                    continue;
+                }
+                "AUTH" => "235 welcome\r\n",
+                "DATA" => {
+                    stream.get_mut().write_all(b"354 go on\r\n")?;
+                    // Long lines come in parts (RFC 2045, section 6.7).
+                    self.keep(
+                        said.clone() + &read_up_to(&mut stream, "\r\n.\r\n")?.replace("=\r\n", ""),
+                    );
+                    "250 taken\r\n"
+                }
+                "QUIT" => "221 goodbye\r\n",
+                _ => "250 ok\r\n",
+            };
+            stream.get_mut().write_all(answer.as_bytes())?;
+        }
+    }
+
+    fn keep(&self, said: String) {
+        self.got.lock().expect("no thread fails with it").push(said);
+    }
+}
+
+fn read_up_to(stream: &mut impl BufRead, end: &str) -> io::Result<String> {
+    let mut text = String::new();
+    while !text.ends_with(end) {
+        if stream.read_line(&mut text)? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(text)
+}

@@ -1,0 +1,206 @@
+//! Notifications and metrics arrive at the servers that the settings name, also on bad days.
+
+use std::net::UdpSocket;
+use std::time::Duration;
+use std::{fs, thread};
+
+use peerage_tests::hands::Hands;
+use peerage_tests::patience::{LATER, SOON, until};
+use peerage_tests::servers::{Protocol, Server};
+use peerage_tests::soak::lasting;
+use peerage_tests::{Agent, Fleet};
+use serde_json::{Value, json};
+
+#[test]
+fn a_death_that_all_nodes_see_reaches_each_matching_target_once() {
+    let mut fleet = Fleet::found(4);
+    let [mail, hook, gotify] = [Protocol::Smtp, Protocol::Http, Protocol::Http].map(Server::start);
+    fleet[0].set("notify/mail", smtp(&mail, "insecure"));
+    fleet[0].set("notify/hook", webhook(&hook, "http"));
+    let secret = json!({"header": {"X-Key": "{{ secrets.key }}"}, "secret": {"key": "hunter2"}});
+    fleet[0].set("notify/hook", secret);
+    let server = format!("http://127.0.0.1:{}/", gotify.port);
+    fleet[0].set("notify/phone", json!({"type": "gotify", "server": server, "token": "t0k"}));
+    route(&fleet, json!({"target": ["mail", "hook", "phone"], "match-severity": ["error"]}));
+    for agent in fleet.iter() {
+        let reveal = || agent.cli(&["settings", "get", "notify/phone", "token", "--reveal"]).code;
+        until("it has the key of the secrets", LATER, reveal, |code| *code == 0);
+    }
+
+    fleet[1].set("app/x", json!({"n": 1}));
+    fleet.take(3).kill();
+
+    mail.gets(&["RCPT TO:<ops@example.org>", "] error: down pve-4", "seen by pve-"]);
+    hook.gets(&["POST /in?a=1 ", "x-key: hunter2", r#""kind":"down""#, r#""node":"pve-4""#]);
+    gotify.gets(&["POST /message ", "x-gotify-key: t0k", r#""priority":9"#]);
+    fleet.all_see("pve-4", &["down"], LATER);
+    for (path, server) in [("notify/mail", mail), ("notify/hook", hook), ("notify/phone", gotify)] {
+        is_well(&fleet, path);
+        assert_eq!((server.count("pve-4 down:"), server.count("app/x")), (1, 0), "{path}");
+    }
+}
+
+/// With `PEERAGE_TESTS_SOAK=600` the server is away for ten minutes.
+#[test]
+fn a_mail_server_that_was_away_gets_all_though_every_agent_was_killed_meanwhile() {
+    let (mut fleet, mail) = (Fleet::found(3), Server::start(Protocol::Smtp));
+    fleet[0].set("notify/mail", smtp(&mail, "insecure"));
+    route(&fleet, json!({"target": ["mail"], "match-field": ["regex:path=^app/"]}));
+    mail.set_away(true);
+    for n in 0..40 {
+        fleet[n % 3].set(&format!("app/n{n}"), json!({"n": n}));
+    }
+    let told = || fleet[0].cli(&["settings", "status", "notify/mail"]).stdout;
+    until("it is told why", LATER, told, |told| told.contains("did not take the mail"));
+    let members = || json!(fleet[0].members()).to_string();
+    until("all show it", LATER, members, |members| members.contains("notify/mail failed"));
+    let kept = || {
+        fs::read_to_string(fleet[0].data().join("notifications/notify=mail.json"))
+            .unwrap_or_default()
+    };
+    until("all is on a disk", LATER, kept, |kept| kept.matches("\"path\"").count() == 40);
+
+    fleet.kill(&[0, 1, 2]);
+    fleet.iter_mut().for_each(Agent::restart);
+    thread::sleep(lasting(Duration::ZERO, Duration::from_secs(600)));
+    mail.set_away(false);
+
+    (0..40).for_each(|n| drop(mail.gets(&[&format!("app/n{n}: n by")])));
+    is_well(&fleet, "notify/mail");
+    println!("{} notifications of 40 events, in {} mails", mail.count(": n by"), mail.got().len());
+}
+
+#[test]
+fn another_node_takes_over_from_a_sender_that_does_not_get_through() {
+    let fleet = Fleet::found(2);
+    fleet[0].set("notify/mail", json!({"type": "sendmail", "mailto": ["ops@example.org"]}));
+    route(&fleet, json!({"target": ["mail"], "match-field": ["exact:path=app/x"]}));
+    fleet[0].set("app/x", json!({"n": 1}));
+    let fails = |agent: &Agent| agent.why_not_in_use("notify/mail").to_string().contains("hands");
+    let first =
+        until("the first sender fails", SOON, || fleet.iter().position(fails), Option::is_some);
+
+    let other = &fleet[1 - first.expect("it was just found")];
+    let list = format!("[command.sendmail]\nrun = ['tee', '-a', {:?}]\n", other.file("mail"));
+    let _hands = Hands::beside(other, &list);
+
+    let mail = || fs::read_to_string(other.file("mail")).unwrap_or_default();
+    until("the other one sends", 2 * LATER, mail, |mail| mail.contains("To: ops@example.org\n"));
+    is_well(&fleet, "notify/mail");
+    assert_eq!(mail().matches("app/x: n by").count(), 1);
+}
+
+#[test]
+fn a_node_that_may_not_send_has_its_own_events_sent_and_repeats_none_that_it_missed() {
+    let (mut fleet, hook) = (Fleet::found(2), Server::start(Protocol::Http));
+    fleet[0].set("notify/hook", webhook(&hook, "http"));
+    fleet[0].set("notify/hook", json!({"nodes": ["pve-1"]}));
+    let fields = ["exact:kind=consumers", "regex:path=^app/"];
+    route(&fleet, json!({"target": ["hook"], "match-field": fields, "mode": "any"}));
+    fleet[0].set("hooks/h1", json!({"run": "none", "paths": ["hooks"], "nodes": ["pve-2"]}));
+    hook.gets(&["hooks/h1 failed", r#""severity":"warning""#, r#""witness":"pve-2""#]);
+
+    fleet[1].kill();
+    fleet[0].set("app/x", json!({"n": 1}));
+    hook.gets(&["app/x: n by"]);
+    fleet[0].set("notify/hook", json!({"nodes": ["pve-2"]}));
+    fleet[1].restart();
+    fleet.converged();
+    fleet[1].set("app/y", json!({"n": 1}));
+
+    hook.gets(&["app/y: n by"]);
+    is_well(&fleet, "notify/hook");
+    assert_eq!(hook.count("app/x: n by"), 1);
+}
+
+#[test]
+fn a_server_gets_nothing_over_tls_until_the_host_trusts_it() {
+    let servers = [Protocol::Smtps, Protocol::Smtp, Protocol::Https].map(Server::start);
+    let agent = Agent::named("pve-1");
+    let trusted = agent.file("trusted.pem");
+    let fleet = Fleet::found_of(vec![agent.env("SSL_CERT_FILE", trusted.to_str().unwrap())]);
+    let targets =
+        [smtp(&servers[0], "tls"), smtp(&servers[1], "starttls"), webhook(&servers[2], "https")];
+    for (n, (server, mut target)) in servers.iter().zip(targets).enumerate() {
+        if target["type"] == "smtp" {
+            (target["username"], target["password"]) = (json!("u"), json!("p"));
+        }
+        let path = format!("notify/t{n}");
+        fleet[0].set(&path, target);
+        fleet[0].cli(&["settings", "test", &path]).exits(1).says(&["certificate"]);
+        fs::write(&trusted, &server.certificate).unwrap();
+        fleet[0].cli(&["settings", "test", &path]).exits(0);
+        assert_eq!(server.count(&format!("sent this test to {path}")), 1);
+    }
+    let said = servers[1].gets(&["STARTTLS", "AUTH PLAIN AHUAcA=="]);
+    assert!(said.find("STARTTLS") < said.find("AUTH"), "{said}");
+}
+
+#[test]
+fn a_mail_server_that_never_stops_talking_is_cut_off() {
+    let (fleet, mail) = (Fleet::found(1), Server::start(Protocol::Endless));
+    fleet[0].set("notify/mail", smtp(&mail, "insecure"));
+    fleet[0].cli(&["settings", "test", "notify/mail"]).exits(1).says(&["too long"]);
+}
+
+#[test]
+fn every_node_sends_its_metrics_to_each_kind_of_server_and_says_which_is_away() {
+    let fleet = Fleet::found(2);
+    let [graphite, influx, otlp] =
+        [Protocol::Text, Protocol::Https, Protocol::Http].map(Server::start);
+    let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let of_influx = json!({"type": "influxdb", "influxdbproto": "https", "verify-certificate": false, "token": "t0k"});
+    for (name, port, mut fields) in [
+        ("graphite", graphite.port, json!({"type": "graphite", "proto": "tcp"})),
+        ("influx", influx.port, of_influx),
+        ("otlp", otlp.port, json!({"type": "opentelemetry", "otel-protocol": "http"})),
+        ("udp", udp.local_addr().unwrap().port(), json!({"type": "influxdb"})),
+    ] {
+        (fields["server"], fields["port"], fields["interval"]) =
+            (json!("127.0.0.1"), json!(port), json!(1));
+        fleet[0].set(&format!("metrics/{name}"), fields);
+    }
+
+    for node in ["pve-1", "pve-2"] {
+        graphite.gets(&[&format!("\npeerage.{node}.members.alive 2 ")]);
+        influx.gets(&[
+            "bucket=peerage ",
+            "Token t0k",
+            &format!("node={node},state=alive value=2 "),
+        ]);
+        otlp.gets(&["POST /v1/metrics ", "gzip", "isMonotonic", node]);
+    }
+    let mut packet = [0; 2000];
+    udp.set_read_timeout(Some(SOON)).unwrap();
+    assert!(udp.recv(&mut packet).unwrap() < 1500 && packet.starts_with(b"peerage_build_info,"));
+
+    otlp.set_away(true);
+    let why = || fleet[1].why_not_in_use("metrics/otlp").to_string();
+    until("it is told why", SOON, why, |why| why.contains("the server gave no answer"));
+    graphite.gets(&["peerage.pve-2.consumers.failed 1 "]);
+    otlp.set_away(false);
+    is_well(&fleet, "metrics/otlp");
+}
+
+fn smtp(server: &Server, mode: &str) -> Value {
+    json!({"type": "smtp", "server": "localhost", "port": server.port, "mode": mode, "mailto": ["ops@example.org"]})
+}
+
+fn webhook(server: &Server, scheme: &str) -> Value {
+    json!({"type": "webhook", "method": "post", "url": format!("{scheme}://localhost:{}/in?a=1", server.port)})
+}
+
+/// Sets a matcher, and waits until all nodes go by it.
+fn route(fleet: &Fleet, mut matcher: Value) {
+    matcher["type"] = json!("matcher");
+    fleet[0].set("notify/rule", matcher);
+    fleet.converged();
+    is_well(fleet, "notify/rule");
+}
+
+#[track_caller]
+fn is_well(fleet: &Fleet, path: &str) {
+    for agent in fleet.iter() {
+        until("nothing fails or waits", LATER, || agent.why_not_in_use(path), Value::is_null);
+    }
+}
