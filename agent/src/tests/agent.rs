@@ -227,9 +227,9 @@ impl Agent {
         until("both know the same rights", || access(self) == access(other)).await;
     }
 
-    /// Waits until so many followers follow the changes of its settings.
+    /// Waits until so many followers follow the changes of its settings, beside its own consumers.
     pub(super) async fn is_watched_by(&self, count: usize) {
-        until("the watchers are there", || self.node.changes().followers() == count).await;
+        until("the watchers are there", || self.node.changes().followers() == count + 1).await;
     }
 
     /// The agent's temporary folder, which is removed with it.
