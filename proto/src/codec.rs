@@ -12,7 +12,7 @@
 #[cfg(test)]
 pub(crate) mod golden;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde::de::DeserializeOwned;
 
 /// How deep maps and arrays may nest in decoded data. A JSON value in a document may nest
@@ -24,6 +24,9 @@ pub const JSON_DEPTH_MAX: usize = 32;
 
 /// How much of the name of an unknown variant is told, in characters.
 const UNKNOWN_CHARS_MAX: usize = 40;
+
+/// Most values fit into so many bytes, also the body of a change, so that their buffer need not grow.
+const USUAL_BYTES: usize = 512;
 
 /// Why bytes cannot be decoded. The cause is the sender, or the disk.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -37,8 +40,8 @@ pub enum DecodeError {
         bound: usize,
     },
     /// Bytes are left over after the value.
-    #[error("{0} bytes are left over after the value")]
-    LeftOver(usize),
+    #[error("bytes are left over after the value")]
+    LeftOver,
     /// The value, or a part of it, is of a kind that this version does not know: whoever encoded it
     /// is newer. This is no mistake of the sender.
     #[error("it speaks of {0:?}, which only a newer version knows: upgrade this node")]
@@ -50,7 +53,9 @@ pub enum DecodeError {
 
 /// Encodes a value. It cannot fail for the types of this crate: each has a binary form.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    rmp_serde::to_vec_named(value).expect("the types of this crate all have a binary form")
+    let mut bytes = Vec::with_capacity(USUAL_BYTES);
+    append(&mut bytes, value);
+    bytes
 }
 
 /// As [`encode`], behind what is there already.
@@ -72,13 +77,13 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], bound: usize) -> Result<T, Deco
     if bytes.len() > bound {
         return Err(DecodeError::TooLong { found: bytes.len(), bound });
     }
-    let mut rest = bytes;
-    let mut deserializer = rmp_serde::Deserializer::new(&mut rest);
+    let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
     deserializer.set_max_depth(DEPTH_MAX);
     let value = T::deserialize(&mut deserializer).map_err(|error| unreadable(&error))?;
-    match rest.len() {
-        0 => Ok(value),
-        left => Err(DecodeError::LeftOver(left)),
+    // This reader copies nothing, and does not tell where it stands. At the end it finds no next marker.
+    match bool::deserialize(&mut deserializer) {
+        Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
+        _ => Err(DecodeError::LeftOver),
     }
 }
 

@@ -99,6 +99,9 @@ fn a_node_that_may_not_send_has_its_own_events_sent_and_repeats_none_that_it_mis
     route(&fleet, json!({"target": ["hook"], "match-field": fields, "mode": "any"}));
     fleet[0].set("hooks/h1", json!({"run": "none", "paths": ["hooks"], "nodes": ["pve-2"]}));
     hook.gets(&["hooks/h1 failed", r#""severity":"warning""#, r#""witness":"pve-2""#]);
+    // A second failure was once no event while the first one lasted.
+    fleet[0].set("hooks/h2", json!({"run": "none", "paths": ["hooks"], "nodes": ["pve-2"]}));
+    hook.gets(&["programs: hooks/h2 failed"]);
 
     fleet[1].kill();
     fleet[0].set("app/x", json!({"n": 1}));

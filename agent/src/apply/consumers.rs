@@ -132,6 +132,7 @@ impl Consumers {
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         look.reset();
         let mut seen = views.borrow_and_update().clone();
+        let mut failing = Vec::new();
         let mut due = Due { all: true, ..Due::default() };
         loop {
             let touches =
@@ -148,7 +149,7 @@ impl Consumers {
                 self.running().values().for_each(|running| running.consumer.tell(&due));
             }
             due = Due::default();
-            node.notices().set(NoticeKind::Consumers, self.trouble());
+            failing = self.tell_failures(node, &failing);
             tokio::select! {
                 next = changes.next.recv() => match next {
                     Some(next) => due.take(next),
@@ -214,26 +215,35 @@ impl Consumers {
         Some(())
     }
 
-    /// What a person should know, if any consumer fails.
-    fn trouble(&self) -> Option<State> {
+    /// Tells which consumers fail, and each that did not fail `before` as an event. Answers with all that fail.
+    fn tell_failures(&self, node: &Node, before: &[String]) -> Vec<String> {
         let running = self.running();
-        let failing =
-            running.iter().filter(|(_, one)| matches!(one.consumer.stands(), Standing::Failed(_)));
-        let failing: Vec<&str> = failing.map(|(path, _)| path.as_str()).collect();
-        let first = failing.first()?;
-        let named = failing[..failing.len().min(NAMED_MAX)].join(", ");
-        let more = match failing.len().saturating_sub(NAMED_MAX) {
-            0 => String::new(),
-            more => format!(" and {more} more"),
-        };
-        let message = format!("what is set does not reach all programs: {named}{more} failed");
-        let hint = format!("`peerage settings status {first}` tells why; the agent tries again");
-        Some(State::new(message, hint))
+        let failing = running.iter().filter(|(_, one)| matches!(one.consumer.stands(), Standing::Failed(_)));
+        let failing: Vec<String> = failing.map(|(path, _)| path.to_string()).collect();
+        let state = trouble(&failing);
+        node.notices().set(NoticeKind::Consumers, state.map(|(what, hint)| State::new(what, hint)));
+        let new = Vec::from_iter(failing.iter().filter(|path| before.binary_search(path).is_err()).cloned());
+        if let Some((what, hint)) = trouble(&new).filter(|_| !before.is_empty()) {
+            node.notices().spreads(NoticeKind::Consumers, format!("{what}; {hint}"));
+        }
+        failing
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<Path, Running>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// What a person should know and do, if any consumer fails.
+fn trouble(failing: &[String]) -> Option<(String, String)> {
+    let first = failing.first()?;
+    let named = failing[..failing.len().min(NAMED_MAX)].join(", ");
+    let more = match failing.len().saturating_sub(NAMED_MAX) {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    let message = format!("what is set does not reach all programs: {named}{more} failed");
+    Some((message, format!("`peerage settings status {first}` tells why; the agent tries again")))
 }
 
 /// Says which of the consumers cannot be used beside the others.

@@ -22,6 +22,7 @@
 
 mod accept;
 mod asking;
+mod batching;
 mod bulk;
 mod detour;
 mod dial;

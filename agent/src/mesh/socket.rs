@@ -32,6 +32,7 @@ use tokio::time::{Sleep, sleep};
 
 use peerage_proto::links::canonical;
 
+use super::batching::Batching;
 use super::unsent::Unsent;
 
 /// Refusals that may wait to be looked at; if there are more, the oldest are forgotten.
@@ -88,6 +89,7 @@ pub(super) struct HearingSocket {
     full: AtomicBool,
     /// What was logged about packets that the kernel did not take.
     unsent: Unsent,
+    batching: Batching,
 }
 
 impl HearingSocket {
@@ -113,6 +115,7 @@ impl HearingSocket {
             waiting: Mutex::new(None),
             full: AtomicBool::new(false),
             unsent: Unsent::default(),
+            batching: Batching::default(),
         })
     }
 
@@ -159,6 +162,7 @@ impl AsyncUdpSocket for HearingSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        self.batching.note(transmit.segment_size.unwrap_or(transmit.contents.len()));
         let full = |error: &io::Error| error.kind() == io::ErrorKind::WouldBlock;
         for _ in 1..SEND_TRIES_MAX {
             match self.state.try_send((&*self.io).into(), transmit) {
@@ -219,11 +223,8 @@ impl AsyncUdpSocket for HearingSocket {
         self.io.local_addr()
     }
 
-    /// One packet at a time. Each connection keeps a buffer of this many packets for good. The ten
-    /// that quinn takes would be 13 KB more for each connection, and what is sent here is seldom
-    /// longer than a packet.
     fn max_transmit_segments(&self) -> usize {
-        1
+        if self.batching.is_on() { self.state.max_gso_segments() } else { 1 }
     }
 
     fn max_receive_segments(&self) -> usize {

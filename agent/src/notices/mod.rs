@@ -65,6 +65,12 @@ impl Notices {
         self.take(kind, |board| board.again(kind, state, now));
     }
 
+    /// Tells that a state which stands already begins for one more thing.
+    pub fn spreads(&self, kind: NoticeKind, words: String) {
+        warn!("{words}");
+        self.tell(kind, words, "begins");
+    }
+
     /// Takes away states that ended together with what they were about. The event tells readers
     /// that the state stands no more, and not that it was mended.
     pub fn forget(&self, kinds: &[NoticeKind]) {
