@@ -12,8 +12,8 @@
 #[cfg(test)]
 pub(crate) mod golden;
 
-use serde::{Deserialize, Serialize};
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 /// How deep maps and arrays may nest in decoded data. A JSON value in a document may nest
 /// [`JSON_DEPTH_MAX`] levels; the rest is for the structures around it.
@@ -119,6 +119,13 @@ mod tests {
     fn what_is_too_long_is_refused_before_it_is_read() {
         let error = decode::<Value>(&[0xc0; 9], 8).unwrap_err();
         assert_eq!(error, DecodeError::TooLong { found: 9, bound: 8 });
+    }
+
+    #[test]
+    fn any_byte_behind_the_value_is_refused() {
+        for byte in 0..=u8::MAX {
+            assert_eq!(decode::<u8>(&[1, byte], 8), Err(DecodeError::LeftOver), "{byte}");
+        }
     }
 
     #[test]

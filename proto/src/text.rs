@@ -86,6 +86,20 @@ pub fn url_encoded(text: &str, slashes_divide: bool) -> String {
     url
 }
 
+/// Decodes `%41` and `+` in a part of a query. None where it is not percent-encoded UTF-8.
+pub fn url_decoded(text: &str) -> Option<String> {
+    let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.bytes());
+    while let Some(byte) = rest.next() {
+        let mut digit = || char::from(rest.next()?).to_digit(16);
+        bytes.push(match byte {
+            b'+' => b' ',
+            b'%' => (digit()? * 16 + digit()?) as u8,
+            other => other,
+        });
+    }
+    String::from_utf8(bytes).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

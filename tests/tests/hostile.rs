@@ -3,12 +3,16 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use peerage::mesh::read_frame;
+use peerage::mesh::{read_frame, write_frame};
 use peerage_proto::id::NodeId;
 use peerage_proto::identity::Keypair;
-use peerage_proto::replica::sync::{FRAME_BYTES_MAX, PushFrame, chunks};
+use peerage_proto::replica::sync::{
+    FRAME_BYTES_MAX, Have, PushFrame, Seen, SyncFrame, chunks, verified,
+};
+use peerage_proto::replica::{Change, SignedChange, Vector, Writer};
+use peerage_proto::roster::is_admission;
 use peerage_proto::wire::{Refusal, RefusalCode, Start, StreamKind, TwinWord};
-use peerage_tests::hostile::{Hostile, Manner};
+use peerage_tests::hostile::{Hostile, Manner, signed};
 use peerage_tests::patience::{LATER, SOON, until};
 use peerage_tests::process::rss_bytes;
 use peerage_tests::{Agent, Fleet};
@@ -145,6 +149,96 @@ fn a_member_that_holds_sessions_keeps_no_other_from_one() {
 
     assert!((1..8).contains(&held.len()), "{}", held.len());
     assert!(begins(&other).is_some());
+}
+
+/// The founder was taken over, and signed settings under the numbers of the admissions that it had written. All
+/// nodes lost all members.
+#[test]
+fn a_founder_that_signs_its_first_changes_anew_puts_nobody_out_and_all_name_it() {
+    let mut fleet = Fleet::found(3);
+    fleet.converged();
+    let hostile = Hostile::takes_over(&mut fleet.take(0), Manner::Welcomes);
+    hostile.connect();
+    let draft = Change::clone(&hostile.written(1)[0]);
+    let own = session(&hostile, &fleet[0], Vector::default());
+    let own = own.iter().filter(|change| change.dot.writer.node == hostile.key().node_id());
+    let twin = |first: &SignedChange| {
+        let other = |n: u32| {
+            let path = format!("twins/{}/{n}", first.dot.seq).parse().expect("a path");
+            signed(
+                &Change { dot: first.dot, before: first.before, path, ..draft.clone() },
+                hostile.key(),
+            )
+        };
+        let wins = |twin: &ByteBuf| {
+            verified(vec![twin.clone()]).expect("it is signed")[0].hash() < first.hash()
+        };
+        (0..).map(other).find(wins).expect("one of them wins")
+    };
+    let changes: Vec<ByteBuf> = own.filter(|change| is_admission(change)).map(twin).collect();
+    assert_eq!(changes.len(), 3);
+
+    assert!(hostile.push(
+        &PushFrame::Changes { changes, relay: false, receipt: false, floor: 0 }.encode().into()
+    ));
+
+    let names_it = |agent: &Agent| {
+        let notices = || agent.status()["notices"].to_string();
+        until("it is named", LATER, notices, |all| {
+            all.contains("pve-1 signed two different changes")
+        });
+    };
+    fleet.iter().for_each(names_it);
+    fleet[1].kill();
+    fleet[1].restart();
+    let newcomer = Agent::start("pve-4");
+    newcomer.join(&fleet[0].invite(json!({}))).expect("a member lets it in");
+    fleet.push(newcomer);
+    fleet.iter().for_each(names_it);
+    fleet[1].set("a/b", json!({"x": 1}));
+    fleet.all_read("a/b", &json!({"x": 1}));
+    fleet[2].cli(&["remove", "pve-1", "--force"]).exits(0);
+    fleet.converged();
+}
+
+#[test]
+fn a_member_that_claims_changes_which_nobody_signed_is_named() {
+    let mut fleet = Fleet::found(2);
+    let hostile = Hostile::takes_over(&mut fleet.take(1), Manner::Welcomes);
+    let writer = Writer { node: id(&fleet[0]), incarnation: 7 };
+    session(&hostile, &fleet[0], Vector::from(vec![(writer, 1 << 50)]));
+    until("it is named", SOON, || fleet[0].log(), |log| log.contains("pve-2 claims changes"));
+}
+
+/// Runs a session in which the member brings nothing, and says that it has seen this. Answers with what it got.
+fn session(member: &Hostile, agent: &Agent, vector: Vector) -> Vec<SignedChange> {
+    let node = id(agent);
+    member.run(async {
+        let (mut send, mut recv) =
+            member.mesh().open(node, StreamKind::Sync).await.expect("it is a member");
+        let mut changes = Vec::new();
+        while let Some(frame) =
+            read_frame(&mut recv, FRAME_BYTES_MAX).await.expect("the node speaks")
+        {
+            let answer = match SyncFrame::decode(&frame).expect("it reads") {
+                SyncFrame::Have(have) => {
+                    SyncFrame::Have(Have { vector: Vector::default(), ..have })
+                }
+                SyncFrame::Changes(more) => {
+                    changes.extend(verified(more).expect("they are signed"));
+                    continue;
+                }
+                SyncFrame::Done(_) => {
+                    SyncFrame::Done(Seen { vector: vector.clone(), tallies: Vec::new() })
+                }
+                same => same,
+            };
+            write_frame(&mut send, &answer.encode(), FRAME_BYTES_MAX)
+                .await
+                .expect("the node listens");
+        }
+        changes
+    })
 }
 
 fn id(agent: &Agent) -> NodeId {

@@ -7,7 +7,7 @@ use peerage_proto::api::deeds::{
 use peerage_proto::api::{ApiError, Named, Operation as _};
 use peerage_proto::id::{InviteId, NodeId};
 use peerage_proto::replica::{Deeds, Field, Path, Replica, SignedChange};
-use peerage_proto::roster::{InviteRecord, Roster, invite_path};
+use peerage_proto::roster::{InviteRecord, Roster, invite_path, is_admission, strangers};
 
 use super::failure::{bad_name, member, not_written, unresolved};
 use super::settings::{here_alone, transact_all, written_change};
@@ -32,7 +32,7 @@ impl Serve<ListDeeds> for Agent {
         let now_ms = self.now_ms();
         let since_ms = request.since.ms(now_ms);
         let look = membership.replica.read(move |replica| {
-            let deeds = Deeds::of(replica, id, since_ms, now_ms);
+            let deeds = Deeds::of(replica, id, since_ms, now_ms).and_all_of(strangers(replica));
             let is_meant = |change: &&SignedChange| {
                 below.as_ref().is_none_or(|below| change.path.is_at_or_below(below))
             };
@@ -50,7 +50,7 @@ impl Serve<ListDeeds> for Agent {
             let is_setting = !change.path.is_reserved();
             let told = if is_setting { None } else { Some(told(&change, &views, now_ms)?) };
             let roster = views.roster.clone();
-            Some(Due::new(change.size_bytes(), move || deed(&change, current, told, &roster)))
+            Some(Due::new(change.size_bytes(), move || deed(id, &change, current, told, &roster)))
         };
         Ok(List::new(held_bytes, look.into_iter().filter_map(deed)))
     }
@@ -63,10 +63,19 @@ struct Told {
     command: Option<String>,
 }
 
-fn deed(change: &SignedChange, current: bool, told: Option<Told>, roster: &Roster) -> Deed {
+fn deed(
+    node: NodeId,
+    change: &SignedChange,
+    current: bool,
+    told: Option<Told>,
+    roster: &Roster,
+) -> Deed {
     let deed = Deed {
         at: rfc3339(change.at.wall_ms()),
-        actor: change.actor.who.clone(),
+        actor: match change.dot.writer.node {
+            signer if signer == node => change.actor.who.clone(),
+            signer => format!("made-up key {}", signer.short()),
+        },
         stamp: change.stamp().to_string(),
         current,
         ..Deed::default()
@@ -94,7 +103,7 @@ fn told(change: &SignedChange, views: &Views, now_ms: u64) -> Option<Told> {
         let is_there = id != by && roster.is_current(&id);
         return if sets("removed") {
             of_members(format!("removed {name}: it can only join anew"), None)
-        } else if sets("admitted") && id != by {
+        } else if is_admission(change) && id != by {
             let removing = is_there.then(|| format!("peerage remove {name}"));
             of_members(format!("let {name} in"), removing)
         } else if sets("accepted") {
@@ -227,7 +236,7 @@ type Seen = (Vec<DocumentBack>, Vec<LostField>, Vec<InviteId>, Vec<NodeId>);
 
 impl Back {
     fn deeds(&self, replica: &Replica) -> Deeds {
-        Deeds::of(replica, self.id, self.since_ms, self.now_ms)
+        Deeds::of(replica, self.id, self.since_ms, self.now_ms).and_all_of(strangers(replica))
     }
 
     /// What would be done, and what cannot be.
@@ -246,7 +255,7 @@ impl Back {
             }
         }
         let roster = &self.policy.roster;
-        let admitted = deeds.changes(replica).filter(|change| change.set.contains_key("admitted"));
+        let admitted = deeds.changes(replica).filter(|change| is_admission(change));
         let admitted = admitted.filter_map(|change| record::<NodeId>(change, "@member/"));
         let mut members: Vec<_> =
             admitted.filter(|id| *id != self.id && roster.is_current(id)).collect();

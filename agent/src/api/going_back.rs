@@ -8,11 +8,12 @@ use peerage_proto::api::going_back::{
     RevertSettings, Verified, VerifyHistory, WentBack, WrongChange,
 };
 use peerage_proto::api::{ApiError, ErrorCode, Operation as _};
+use peerage_proto::id::NodeId;
 use peerage_proto::replica::{
     Checked, DOCUMENT_BYTES_MAX, Document, Edit, FIELDS_MAX, Field, Path, Replica, SignedChange,
     Trials, for_one_commit,
 };
-use peerage_proto::roster::Roster;
+use peerage_proto::roster::{Roster, strangers};
 
 use super::agent::to_the_end;
 use super::deeds::below;
@@ -165,16 +166,20 @@ impl Serve<VerifyHistory> for Agent {
     async fn serve(&self, _: &Caller, _: VerifyHistory) -> Answer<Verified> {
         let membership = member(&self.node)?;
         let roster = membership.roster();
-        let changes =
-            membership.replica.read(|replica| replica.changes().cloned().collect::<Vec<_>>());
-        let changes = changes.await.map_err(not_written)?;
+        let look = |replica: &Replica| (replica.changes().cloned().collect(), strangers(replica));
+        let (changes, strangers) = membership.replica.read(look).await.map_err(not_written)?;
         // So many signatures take a while, and others go on meanwhile.
-        let verified = tokio::task::spawn_blocking(move || verified(changes, &roster)).await;
+        let verified =
+            tokio::task::spawn_blocking(move || verified(changes, &roster, &strangers)).await;
         verified.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))
     }
 }
 
-fn verified(mut changes: Vec<SignedChange>, roster: &Roster) -> Verified {
+fn verified(
+    mut changes: Vec<SignedChange>,
+    roster: &Roster,
+    strangers: &BTreeSet<NodeId>,
+) -> Verified {
     changes.sort_by_key(|change| change.stamp());
     let mut checked = Checked::default();
     let mut verified = Verified { changes: changes.len(), ..Verified::default() };
@@ -185,7 +190,7 @@ fn verified(mut changes: Vec<SignedChange>, roster: &Roster) -> Verified {
         let signed = SignedChange::verify_next(change.bytes(), &mut checked);
         let why = match signed {
             Err(error) => error.to_string(),
-            Ok(_) if roster.member(&writer).is_none() => {
+            Ok(_) if roster.member(&writer).is_none() || strangers.contains(&writer) => {
                 "it is signed by a key that was never let in".to_owned()
             }
             Ok(_) => continue,
@@ -228,7 +233,12 @@ mod tests {
         let at = bytes.windows(8).position(|part| part == b"harmless").unwrap();
         let altered = [&bytes[..at], b"harmful!", &bytes[at + 8..]].concat();
         let wrong = |bytes: Arc<[u8]>| {
-            verified(vec![SignedChange::trust(bytes).unwrap()], &Roster::default()).wrong
+            verified(
+                vec![SignedChange::trust(bytes).unwrap()],
+                &Roster::default(),
+                &BTreeSet::new(),
+            )
+            .wrong
         };
         assert!(wrong(altered.into())[0].why.contains("signature"));
         assert!(wrong(bytes)[0].why.contains("never let in"));

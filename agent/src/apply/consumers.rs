@@ -218,11 +218,14 @@ impl Consumers {
     /// Tells which consumers fail, and each that did not fail `before` as an event. Answers with all that fail.
     fn tell_failures(&self, node: &Node, before: &[String]) -> Vec<String> {
         let running = self.running();
-        let failing = running.iter().filter(|(_, one)| matches!(one.consumer.stands(), Standing::Failed(_)));
+        let failing =
+            running.iter().filter(|(_, one)| matches!(one.consumer.stands(), Standing::Failed(_)));
         let failing: Vec<String> = failing.map(|(path, _)| path.to_string()).collect();
         let state = trouble(&failing);
         node.notices().set(NoticeKind::Consumers, state.map(|(what, hint)| State::new(what, hint)));
-        let new = Vec::from_iter(failing.iter().filter(|path| before.binary_search(path).is_err()).cloned());
+        let new = Vec::from_iter(
+            failing.iter().filter(|path| before.binary_search(path).is_err()).cloned(),
+        );
         if let Some((what, hint)) = trouble(&new).filter(|_| !before.is_empty()) {
             node.notices().spreads(NoticeKind::Consumers, format!("{what}; {hint}"));
         }

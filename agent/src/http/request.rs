@@ -169,22 +169,7 @@ fn query_text(text: &str) -> Result<String, ApiError> {
         )
         .hint("write a percent sign as %25, and other bytes as UTF-8")
     };
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        bytes.push(match byte {
-            b'+' => b' ',
-            b'%' => {
-                let digits = [rest.next(), rest.next()];
-                let [Some(high), Some(low)] = digits.map(|d| (d? as char).to_digit(16)) else {
-                    return Err(malformed());
-                };
-                (high * 16 + low) as u8
-            }
-            other => other,
-        });
-    }
-    String::from_utf8(bytes).map_err(|_| malformed())
+    text::url_decoded(text).ok_or_else(malformed)
 }
 
 /// Reads the form that is sent to a page before the page is asked, and counts the page until it is written

@@ -37,6 +37,8 @@ pub struct Sessions {
     mesh: Mesh,
     /// What was said in the log of members that are of a newer version.
     newer: Arc<Lines<NodeId>>,
+    /// What was said there of members that claim more than they can prove.
+    claiming: Arc<Lines<NodeId>>,
 }
 
 impl Sessions {
@@ -47,7 +49,7 @@ impl Sessions {
         receipts: Arc<Receipts>,
         mesh: Mesh,
     ) -> Self {
-        Self { members, replica, receipts, mesh, newer: Arc::default() }
+        Self { members, replica, receipts, mesh, newer: Arc::default(), claiming: Arc::default() }
     }
 
     /// Runs a session with a member now. Returns whether the session came to its end: then the
@@ -105,6 +107,15 @@ impl Sessions {
             }
         };
         let outcome = outcome.unwrap_or(Err(SyncError::Stalled));
+        if outcome.as_ref().is_ok_and(|report| report.claims_more)
+            && let Some(repeated) = self.claiming.come(peer)
+        {
+            let name = self.members.roster().name_of(&peer);
+            warn!(
+                "{name} claims changes that no signature proves, and is not believed: its disk may be \
+                 damaged, or its host taken over{repeated}"
+            );
+        }
         let code = match &outcome {
             Err(SyncError::Stalled) => StreamCode::TooSlow,
             Err(error) if error.is_of_a_newer_version() => {

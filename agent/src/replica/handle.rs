@@ -122,7 +122,7 @@ pub(super) enum Request {
     },
     Absorb {
         seen: Seen,
-        reply: oneshot::Sender<Result<(), WriteFailure>>,
+        reply: oneshot::Sender<Result<bool, WriteFailure>>,
     },
     Compact {
         reply: oneshot::Sender<Result<u64, WriteFailure>>,
@@ -348,11 +348,12 @@ impl ReplicaHandle {
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
-    /// Takes over what a peer has seen at the end of a session; returns when it is on disk.
+    /// Takes over what a peer has seen at the end of a session; returns when it is on disk. Answers
+    /// whether signatures proved all of it.
     ///
     /// # Errors
     /// [`WriteFailure`].
-    pub async fn absorb(&self, seen: Seen) -> Result<(), WriteFailure> {
+    pub async fn absorb(&self, seen: Seen) -> Result<bool, WriteFailure> {
         let (reply, outcome) = oneshot::channel();
         self.ask(Request::Absorb { seen, reply }).await?;
         outcome.await.map_err(|_| WriteFailure::Stopping)?

@@ -37,6 +37,9 @@ const OVERTAKEN_MAX: Duration = Duration::from_secs(1);
 /// How many bytes this node takes over from a peer at most when it returns.
 const HOLDINGS_BYTES_MAX: usize = 512 * 1024 * 1024;
 
+/// How many bytes of changes may wait until the end of a session for others that they need.
+const LATE_BYTES_MAX: usize = 128 * 1024 * 1024;
+
 /// Where frames for peers are queued.
 pub trait Outbox: Send + Sync + 'static {
     /// Queues a frame for a peer, dialling it if need be. Never blocks. If the peer cannot be
@@ -214,6 +217,8 @@ pub struct SessionReport {
     /// Whether this node returned: it took over all that the peer holds, and the peer has not heard
     /// yet what only this node has.
     pub returned: bool,
+    /// Whether the peer said that it has seen more than signatures show. That part was not believed.
+    pub claims_more: bool,
 }
 
 /// Runs one session on a stream, the same on both sides. `stands` tells whether the other members stand
@@ -316,7 +321,7 @@ where
     };
     let receiving = async {
         let received = match returns {
-            true => take_over(peer, &mut recv, replica).await?,
+            true => (take_over(peer, &mut recv, replica).await?, true),
             false => receive(peer, &mut recv, replica).await?,
         };
         let kept = replica.read(|replica| replica.durable_vector().clone()).await?;
@@ -332,8 +337,8 @@ where
         }
         Ok(received)
     };
-    let (sent, received) = tokio::try_join!(sending, receiving)?;
-    Ok(SessionReport { sent, received, returned: returns })
+    let (sent, (received, is_proven)) = tokio::try_join!(sending, receiving)?;
+    Ok(SessionReport { sent, received, returned: returns, claims_more: !is_proven })
 }
 
 /// What this node has on disk, to tell a peer.
@@ -413,12 +418,15 @@ async fn take_over<R: AsyncRead + Unpin>(
     if replica.read(has_all).await? { Ok(received) } else { Err(SyncError::Moved) }
 }
 
+/// Merges what the peer brings. Answers with how many changes came, and whether signatures proved all that
+/// the peer says it has seen.
 async fn receive<R: AsyncRead + Unpin>(
     peer: NodeId,
     recv: &mut R,
     replica: &ReplicaHandle,
-) -> Result<usize, SyncError> {
+) -> Result<(usize, bool), SyncError> {
     let (mut received, mut late, mut new) = (0, Vec::new(), Vec::new());
+    let mut late_bytes = 0;
     loop {
         // While the changes of one frame are put on disk, the next ones come and are verified.
         let merging = async {
@@ -433,25 +441,28 @@ async fn receive<R: AsyncRead + Unpin>(
             Ok((SyncFrame::Changes(Vec::new()), new))
         };
         let (all, (frame, next)) = tokio::try_join!(merging, reading)?;
-        let before = std::mem::replace(&mut new, next);
+        let mut before = std::mem::replace(&mut new, next);
         if !all {
-            late.extend(before);
+            // Of who wrote far too much nothing is taken, and that is not the peer's fault.
+            let wanted = move |replica: &Replica| {
+                before.retain(|change| !replica.is_flooded_by(&change.dot.writer.node));
+                before
+            };
+            let wanted = replica.read_stored(wanted).await?;
+            late_bytes += wanted.iter().map(SignedChange::size_bytes).sum::<usize>();
+            if late_bytes > LATE_BYTES_MAX {
+                return Err(SyncError::Abridged);
+            }
+            late.extend(wanted);
         }
         match frame {
             SyncFrame::Changes(_) => {}
             SyncFrame::Done(seen) => {
-                // By now all that belongs to these changes is here, or the peer left it out. Of who wrote
-                // far too much nothing is taken, and that is not the peer's fault.
-                let taken = move |replica: &Replica| {
-                    late.retain(|change| !replica.is_flooded_by(&change.dot.writer.node));
-                    late
-                };
-                let late = replica.read(taken).await?;
+                // By now all that belongs to these changes is here, or the peer left it out.
                 if !late.is_empty() && !replica.merge(late, false).await? {
                     return Err(SyncError::Abridged);
                 }
-                replica.absorb(seen).await?;
-                return Ok(received);
+                return Ok((received, replica.absorb(seen).await?));
             }
             _ => return Err(SyncError::Peer("said something out of turn")),
         }

@@ -187,6 +187,9 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                             && desk.merge(changes, relay, now)
                     }
                 };
+                for error in desk.testify(rand::random, now) {
+                    warn!(%error, "a member signed two changes as one, and that could not be written down");
+                }
                 desk.answer_after_commit(acknowledgement(reply, all));
             }
             Request::Agree { cut, reply } => {
@@ -206,7 +209,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             }
             Request::Absorb { seen, reply } => {
                 desk.absorb(&seen);
-                desk.answer_after_commit(acknowledgement(reply, ()));
+                let is_proven = !desk.replica().is_unproven(&seen);
+                desk.answer_after_commit(acknowledgement(reply, is_proven));
             }
             Request::Compact { reply } => {
                 let forgotten = desk.compact();

@@ -57,7 +57,7 @@ pub struct Deed {
     pub kind: DeedKind,
     /// When it was written by the clock of that node, as RFC 3339.
     pub at: String,
-    /// Who had asked for it, as that node says.
+    /// Who had asked for it, as that node says; `made-up key ID` where a key signed it that no member let in.
     pub actor: String,
     /// The document that it changed; empty where it changed no settings.
     pub path: String,

@@ -18,6 +18,7 @@
 
 mod glance;
 mod signing;
+mod testimony;
 mod trial;
 
 use std::cell::RefCell;
@@ -45,6 +46,7 @@ use crate::time::Hlc;
 pub use glance::Glance;
 pub use signing::Checked;
 use signing::{Hash, SIGNED_TOGETHER_MAX, Signature};
+pub(super) use testimony::{QUOTED, TWICE};
 pub use trial::{TRIAL_MAX, Trial};
 
 /// The version of the envelope. A change with another is refused, for its signature could not be
@@ -232,7 +234,7 @@ fn only_small<S: Serializer>(set: &SmallMap<Field, Value>, to: S) -> Result<S::O
 const PASSING_FIELD: &str = "seen";
 
 /// Whether changes to this document are bounded by [`RECORD_CHANGE_BYTES_MAX`].
-fn is_small_record(path: &Path) -> bool {
+pub(super) fn is_small_record(path: &Path) -> bool {
     ["@member/", "@invite/", "@datacenter"].iter().any(|kind| path.as_str().starts_with(kind))
 }
 
@@ -339,6 +341,8 @@ struct Signed {
     /// The bytes on the wire and on disk, where they cannot be made again from `change`: a newer
     /// version wrote them.
     bytes: Option<Arc<[u8]>>,
+    /// The change that it quotes ([`testimony`]).
+    quoted: Option<SignedChange>,
 }
 
 /// Signs changes of one writer, whose numbers follow on each other.
@@ -362,7 +366,8 @@ impl SignedChange {
         change.apart = large.map(|(field, value)| (field.clone(), apart(value))).collect();
         let body = codec::encode(&change);
         let (hash, size) = (short(&body_hash(&body)), size(&body, &change));
-        Self(Arc::new(Signed { change, hash, signature: OnceLock::new(), size, bytes: None }))
+        let (signature, quoted) = (OnceLock::new(), change.read_quoted());
+        Self(Arc::new(Signed { change, hash, signature, size, bytes: None, quoted }))
     }
 
     /// Signs a change that has all its values. The key must be that of the writer's node.
@@ -383,12 +388,14 @@ impl SignedChange {
         bytes: &Arc<[u8]>,
     ) -> Self {
         let body = codec::encode(&change);
-        let size = size(&body, &change);
+        // Fields that this version does not know take room as all others.
+        let size = size(envelope.body, &change);
         // The rest of the bytes has one form only.
         let is_same = body == envelope.body && values_behind(&change) == values;
         let (hash, signature) = (short(body_hash), envelope.signature.clone().into());
         let bytes = (!is_same).then(|| bytes.clone());
-        Self(Arc::new(Signed { change, hash, signature, size, bytes }))
+        let quoted = change.read_quoted();
+        Self(Arc::new(Signed { change, hash, signature, size, bytes, quoted }))
     }
 
     /// Reads a change that came from elsewhere, and checks its signature and its values.
@@ -428,9 +435,12 @@ impl SignedChange {
     pub(super) fn check(&self) -> Result<(), ChangeError> {
         let change = &**self;
         check(change)?;
-        if self.size_bytes() > CHANGE_BYTES_MAX
-            || is_small_record(&change.path) && self.size_bytes() > RECORD_CHANGE_BYTES_MAX
-        {
+        let size_max = match is_small_record(&change.path) {
+            true if change.is_testimony() => 2 * RECORD_CHANGE_BYTES_MAX,
+            true => RECORD_CHANGE_BYTES_MAX,
+            false => CHANGE_BYTES_MAX,
+        };
+        if self.size_bytes() > size_max {
             return Err(ChangeError::Content("more than fits into one change"));
         }
         let ends = |field: &Field| field.as_str() != PASSING_FIELD;
@@ -442,6 +452,9 @@ impl SignedChange {
         }
         if change.set.len() > FIELDS_MAX {
             return Err(ChangeError::Content("more fields than a document has"));
+        }
+        if change.is_testimony() && !change.has_true_testimony() {
+            return Err(ChangeError::Content("of a member what that member did not sign"));
         }
         Ok(())
     }
@@ -467,6 +480,11 @@ impl SignedChange {
             }
         }
         Self::trust(envelope.with(&values).into()).expect("any of the values can be left out")
+    }
+
+    /// The change that it quotes.
+    pub(super) fn quoted(&self) -> Option<&Self> {
+        self.0.quoted.as_ref()
     }
 
     /// What stands for the change in the next one of its writer.
@@ -534,7 +552,7 @@ impl SignedChange {
     }
 }
 
-/// How many bytes a change has that is signed alone, without what only a newer version knows.
+/// How many bytes a change has that is signed alone.
 fn size(body: &[u8], change: &Change) -> u32 {
     // See "array format family" in the specification of MessagePack, and `weight`.
     let head = match change.apart.len() {

@@ -26,12 +26,15 @@ pub struct Deeds {
     from: BTreeMap<Writer, u64>,
     /// Earlier changes that are dated ahead. They say nothing of the time of those after them.
     ahead: BTreeSet<Dot>,
+    /// Other keys, of which all changes count.
+    others: BTreeSet<NodeId>,
 }
 
 impl Deeds {
     /// What the node has signed since this time. Both times are in milliseconds since 1970.
     pub fn of(replica: &Replica, node: NodeId, since_ms: u64, now_ms: u64) -> Self {
-        let mut deeds = Self { node, from: BTreeMap::new(), ahead: BTreeSet::new() };
+        let mut deeds =
+            Self { node, from: BTreeMap::new(), ahead: BTreeSet::new(), others: BTreeSet::new() };
         for change in replica.signed_by(node) {
             let Dot { writer, seq } = change.dot;
             if deeds.from.contains_key(&writer) {
@@ -49,14 +52,24 @@ impl Deeds {
         deeds
     }
 
+    /// The same with all that these keys have signed, at any time.
+    #[must_use]
+    pub fn and_all_of(self, mut others: BTreeSet<NodeId>) -> Self {
+        others.remove(&self.node);
+        Self { others, ..self }
+    }
+
     /// Whether this change is one of them.
     pub fn include(&self, dot: &Dot) -> bool {
-        self.from.get(&dot.writer).is_some_and(|from| dot.seq >= *from) || self.ahead.contains(dot)
+        self.from.get(&dot.writer).is_some_and(|from| dot.seq >= *from)
+            || self.ahead.contains(dot)
+            || self.others.contains(&dot.writer.node)
     }
 
     /// Those that are kept, the settings and the Data Center's own records alike.
     pub fn changes<'r>(&self, replica: &'r Replica) -> impl Iterator<Item = &'r SignedChange> {
-        replica.signed_by(self.node).filter(|change| self.include(&change.dot))
+        let keys = self.others.iter().chain([&self.node]);
+        keys.flat_map(|key| replica.signed_by(*key)).filter(|change| self.include(&change.dot))
     }
 
     /// What takes them back, document by document; at or below a path, if one is given.
@@ -118,6 +131,11 @@ impl Undoing {
 }
 
 impl Replica {
+    /// The keys that have signed the changes which are kept.
+    pub fn signers(&self) -> impl Iterator<Item = NodeId> {
+        self.by_node.keys().copied()
+    }
+
     /// The changes of a node that are kept: those of each of its starts together, in the order in
     /// which they were written.
     pub fn signed_by(&self, node: NodeId) -> impl Iterator<Item = &SignedChange> {

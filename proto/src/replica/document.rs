@@ -23,7 +23,7 @@ use std::mem;
 
 use serde_json::Value;
 
-use super::change::{Change, NAMED_MAX, SignedChange, Stamp};
+use super::change::{Change, NAMED_MAX, QUOTED, SignedChange, Stamp, TWICE};
 use super::path::{Field, Path};
 use super::register::{Extent, Kept, Part, RareRegister, Register};
 use super::sizes::{Role, Sizes};
@@ -41,21 +41,25 @@ const FIELDS_NAMED_MAX: usize = NAMED_MAX / 2;
 enum Law {
     /// The later stamp wins; of concurrent writes the earlier stays as a conflict.
     LastWriterWins,
-    /// Once set, set for ever: no change takes it back. The earliest change of each node that set it
-    /// is kept, and the earliest of all shows.
+    /// Once set, set for ever: no change takes it back. Every change that set it is kept, and the
+    /// earliest shows.
     Terminal,
 }
 
-/// The fields of the Data Center's own records that are terminal.
-const TERMINAL_FIELDS: [&str; 2] = ["removed", "revoked"];
+/// The terminal fields by which something ends, in all of the Data Center's own records.
+pub(super) const ENDING_FIELDS: [&str; 2] = ["removed", "revoked"];
 
-/// Whether a field of the Data Center's own records is terminal.
-pub(super) fn is_terminal(field: &Field) -> bool {
-    TERMINAL_FIELDS.contains(&field.as_str())
+/// The other terminal fields in the record of a member.
+const MEMBER_FIELDS: [&str; 4] = ["admitted", "again", QUOTED, TWICE];
+
+/// Whether a field of this document is terminal.
+pub(super) fn is_terminal(path: &Path, field: &Field) -> bool {
+    path.is_reserved() && ENDING_FIELDS.contains(&field.as_str())
+        || path.is_of_member() && MEMBER_FIELDS.contains(&field.as_str())
 }
 
 fn law(path: &Path, field: &Field) -> Law {
-    if path.is_reserved() && is_terminal(field) { Law::Terminal } else { Law::LastWriterWins }
+    if is_terminal(path, field) { Law::Terminal } else { Law::LastWriterWins }
 }
 
 /// One side of a conflict: a change, and what it says of the field in question.
@@ -163,7 +167,7 @@ impl Document {
         let mut touched = vec![stamp];
         for field in change.set.keys().chain(&change.unset) {
             if law(&change.path, field) == Law::Terminal {
-                self.merge_terminal(field, &change, &mut touched);
+                self.merge_terminal(field, &change);
             } else if self.fields.entry(field).insert(&change, Part::Field(field)) {
                 self.hold(stamp, Some(field));
             }
@@ -255,15 +259,10 @@ impl Document {
         change.left_out().all(seen)
     }
 
-    fn merge_terminal(&mut self, field: &Field, change: &SignedChange, touched: &mut Vec<Stamp>) {
-        if !change.set.contains_key(field) {
-            return;
-        }
-        let (gone, held) = self.fields.entry(field).insert_terminal(change);
-        if held {
+    fn merge_terminal(&mut self, field: &Field, change: &SignedChange) {
+        if change.set.contains_key(field) && self.fields.entry(field).insert_terminal(change) {
             self.hold(change.stamp(), Some(field));
         }
-        self.let_go(gone.into_iter().collect(), Some(field), touched);
     }
 
     /// Adds a change that is a sibling of no register yet.
@@ -435,6 +434,17 @@ impl Document {
         self.fields.get(field).map(Register::siblings).into_iter().flatten()
     }
 
+    /// The changes that set a terminal field, and that are kept only inside other changes which quote them.
+    pub fn quoted<'d>(&'d self, field: &'d str) -> impl Iterator<Item = &'d SignedChange> {
+        let sets = move |change: &&SignedChange| {
+            change
+                .set
+                .get_key_value(field)
+                .is_some_and(|(field, _)| is_terminal(&change.path, field))
+        };
+        self.siblings(QUOTED).filter_map(SignedChange::quoted).filter(sets)
+    }
+
     /// Whether any field shows.
     pub fn exists(&self) -> bool {
         self.shown > 0
@@ -443,13 +453,7 @@ impl Document {
     /// Whether a change that is not kept here would decide any field.
     pub(super) fn lacks(&self, change: &SignedChange) -> bool {
         let decides = |field: &Field| match law(&change.path, field) {
-            Law::Terminal => {
-                let kept = self
-                    .siblings(field.as_str())
-                    .find(|s| s.dot.writer.node == change.dot.writer.node);
-                change.set.contains_key(field)
-                    && kept.is_none_or(|kept| change.stamp() < kept.stamp())
-            }
+            Law::Terminal => change.set.contains_key(field),
             Law::LastWriterWins => {
                 let register = self.fields.get(field);
                 register.is_none_or(|register| !register.has_seen(change, Part::Field(field)))

@@ -83,7 +83,7 @@ fn nobody_takes_the_record_of_a_member_away() {
 
 /// Each node that set a terminal field is heard, and none can speak for another.
 #[test]
-fn of_each_node_that_removes_somebody_the_earliest_word_is_kept() {
+fn every_word_that_removes_somebody_is_kept() {
     let at: Path = "@member/x".parse().unwrap();
     let removal = |n: u8, times: u64| {
         let say = |text: String| Edit {
@@ -99,9 +99,7 @@ fn of_each_node_that_removes_somebody_the_earliest_word_is_kept() {
     let mut node = replica(0);
     theirs.iter().rev().chain(&ours).for_each(|change| hear(&mut node, change));
     let document = node.document(&at).unwrap();
-    let said: Vec<_> = document.siblings("removed").map(|c| c.dot.writer.node).collect();
-    assert_eq!(said.len(), 2);
-    assert!(document.siblings("removed").all(|change| change.dot.seq == 1));
+    assert_eq!(document.siblings("removed").count(), 5);
 }
 
 /// A vector was believed as it was: after one entry of 2^56 for an honest writer, all refused what
@@ -113,7 +111,9 @@ fn nothing_is_believed_of_a_writer_beyond_what_it_signed() {
     let writer = *honest.vector().iter().next().unwrap().0;
     let invented = (0..1000).map(|n| (Writer { incarnation: 100 + n, ..writer }, 5));
     let vector = Vector::from([(writer, 1 << 56)].into_iter().chain(invented).collect::<Vec<_>>());
-    absorb(&mut node, &Seen { vector, tallies: Vec::new() });
+    let claim = Seen { vector, tallies: Vec::new() };
+    absorb(&mut node, &claim);
+    assert!(node.is_unproven(&claim) && !node.is_unproven(&honest.delta(node.vector()).1));
     assert_eq!(node.vector(), honest.vector());
     hear(&mut node, &write(&mut honest, &path(), set(0, 2), 2000));
     assert_eq!(value(&node), Some(&json!(2)));

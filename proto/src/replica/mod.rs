@@ -50,8 +50,8 @@ pub use commit::{COMMIT_BYTES_MAX, COMMIT_CHANGES_MAX, CommitRange, HOLD_MAX};
 pub use comparing::PARTS;
 pub use cuts::{Membership, Objection};
 pub use deeds::{Deeds, for_one_commit};
-use document::Yield;
 pub use document::{Conflict, Document, Side, Trials, Tried, Undoing};
+use document::{ENDING_FIELDS, Yield};
 pub use floor::{Agreed, Consent, Cut, Floor};
 pub use full::Full;
 pub use path::{Field, NameError, Path, composed};
@@ -162,6 +162,8 @@ pub struct Outputs {
     /// or its writer has written far too much ([`Replica::is_flooded_by`]). An honest node sends the
     /// change that superseded the value first.
     pub untaken: bool,
+    /// What this node is to write, each as a commit of its own, because a member signed two changes as one.
+    pub testimony: Vec<(Path, Edit)>,
 }
 
 impl Outputs {
@@ -173,6 +175,7 @@ impl Outputs {
         self.notify.extend(later.notify);
         self.ended.extend(later.ended);
         self.untaken |= later.untaken;
+        self.testimony.extend(later.testimony);
     }
 }
 
@@ -400,7 +403,7 @@ impl Replica {
             }
             None if self.knows(&change.dot) && !self.lacks(&change) => return Outputs::default(),
             held => {
-                let is_flood = held.is_none() && self.is_flooded_by(&change.dot.writer.node);
+                let is_flood = held.is_none() && self.has_no_room_for(&change);
                 if is_flood || self.misses_values_of(&change) {
                     return Outputs { untaken: true, ..Outputs::default() };
                 }
@@ -482,6 +485,16 @@ impl Replica {
         // Superseded changes above the vector could not be forgotten before.
         self.yield_history(&mut outputs.commit);
         outputs
+    }
+
+    /// Whether a peer says that it has seen changes of which no signature tells, after its word was
+    /// [absorbed](Self::absorb).
+    pub fn is_unproven(&self, seen: &Seen) -> bool {
+        let is_unproven = |(writer, seq): (&Writer, &u64)| {
+            !self.has_written(&Dot { writer: *writer, seq: *seq })
+                && !self.is_flooded_by(&writer.node)
+        };
+        seen.tallies.len() <= TALLIES_AT_ONCE && seen.vector.iter().any(is_unproven)
     }
 
     /// Releases the changes of a writer whose commits are complete here by now, to tell them.
@@ -912,8 +925,9 @@ fn is_seen(vector: &Vector, floor: &Floor, dot: &Dot) -> bool {
 }
 
 /// The commit that must be complete before a change is told. None where the change was written
-/// alone, or sets a terminal field, such as the removal of a member: that counts at once.
+/// alone, or ends something, such as the removal of a member: that counts at once.
 fn waits_for(change: &Change) -> Option<CommitRange> {
-    let is_final = change.path.is_reserved() && change.set.keys().any(document::is_terminal);
+    let is_final = change.path.is_reserved()
+        && ENDING_FIELDS.iter().any(|field| change.set.contains_key(*field));
     change.commit.filter(|_| !is_final)
 }

@@ -22,6 +22,7 @@ use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
 use characters::{is_invisible, is_mark};
 
 use super::recent::Recent;
+use crate::id::NodeId;
 
 /// How long a path may be, in bytes.
 pub const PATH_BYTES_MAX: usize = 512;
@@ -112,6 +113,16 @@ impl Path {
     pub fn setting(text: &str) -> Result<Self, NameError> {
         let path = composed(text).parse::<Self>()?;
         if path.is_reserved() { Err(NameError::Reserved) } else { Ok(path) }
+    }
+
+    /// The record of a member.
+    pub(crate) fn of_member(id: &NodeId) -> Self {
+        format!("@member/{id}").parse().expect("an id in hex is a well-formed part of a path")
+    }
+
+    /// Whether it is the record of a member.
+    pub(super) fn is_of_member(&self) -> bool {
+        self.as_str().starts_with("@member/")
     }
 
     /// Whether this is one of the Data Center's own records.

@@ -229,6 +229,45 @@ fn beyond_three_times_the_limit_nothing_more_is_taken_of_who_wrote_most() {
     assert!(!node.merge(change, false, now(2000)).untaken, "all others write as before");
 }
 
+/// Each node that a member let in could write as much as all together may.
+#[test]
+fn a_flood_by_many_nodes_ends_at_four_times_the_limit_and_can_be_cleared() {
+    let (mut node, mut honest) = (small(0), small(1));
+    let record = |n| Path::of_member(&key(n).node_id());
+    for n in 1..20 {
+        write(&mut node, &record(n), set(0, 1)).unwrap();
+    }
+    for n in 2..20 {
+        let mut guest = small(n);
+        for part in 0..50 {
+            let change = write(&mut guest, &at(&format!("flood/{n}/{part}")), large(part)).unwrap();
+            for node in [&mut node, &mut honest] {
+                let outputs = node.merge(change.clone(), false, now(2000));
+                node.committed(&outputs.commit);
+            }
+        }
+    }
+    assert!((4_200_000..4_220_000).contains(&node.bytes()), "{}", node.bytes());
+    let removal = Edit { set: [("removed".parse().unwrap(), json!(1))].into(), ..Edit::default() };
+    for (path, edit) in [(record(2), removal), (at("flood/2/0"), remove())] {
+        let change = write(&mut honest, &path, edit).unwrap();
+        assert!(!node.merge(change, false, now(2000)).untaken, "{path}");
+    }
+}
+
+/// Nobody can take away what a member put into records. It took all room, also after the member's removal.
+#[test]
+fn records_that_a_member_filled_leave_room_for_settings_and_new_members() {
+    let (mut node, mut flood) = (small(0), Replica::new(DC, key(2), Limits::default()));
+    for n in 0..200 {
+        let change = write(&mut flood, &at(&format!("@junk/{n}")), large(n)).unwrap();
+        let outputs = node.merge(change, false, now(2000));
+        node.committed(&outputs.commit);
+    }
+    write(&mut node, &at("logs/1"), large(1)).unwrap();
+    write(&mut node, &at("@member/new"), set(0, 1)).unwrap();
+}
+
 #[test]
 fn the_oldest_of_all_history_yields_first() {
     let mut node = small(0);

@@ -86,20 +86,13 @@ impl Register {
         self.siblings = siblings.into_iter().collect();
     }
 
-    /// Takes a change to a terminal field in: of each node the earliest stays. Answers with what the
-    /// change replaces, and with whether it became a sibling.
-    pub(super) fn insert_terminal(&mut self, change: &SignedChange) -> (Option<Stamp>, bool) {
-        let node = change.dot.writer.node;
-        let own = self.siblings.iter().find(|sibling| sibling.dot.writer.node == node);
-        let own = own.map(|own| (own.dot, own.stamp()));
-        match own {
-            Some((_, stamp)) if stamp <= change.stamp() => (None, false),
-            own => {
-                own.iter().for_each(|(dot, _)| _ = self.take_out(dot));
-                self.add(change);
-                (own.map(|(_, stamp)| stamp), true)
-            }
+    /// Takes a change to a terminal field in, unless it is a sibling already. Answers whether it became one.
+    pub(super) fn insert_terminal(&mut self, change: &SignedChange) -> bool {
+        let is_new = !self.holds(&change.dot);
+        if is_new {
+            self.add(change);
         }
+        is_new
     }
 
     /// Takes the abridged copy of a sibling in place of the whole one.

@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::change::Change;
-use super::document::Yield;
+use super::document::{Document, ENDING_FIELDS, Yield};
 use super::full::{Full, Holder};
 use super::path::Path;
 use super::sizes::{Bytes, Sizes};
@@ -49,6 +49,10 @@ const AMPLE_PERCENT: usize = 90;
 /// How many times the limit all changes may take together before nothing more is taken of the nodes that
 /// wrote too much.
 const FLOOD_FACTOR: usize = 3;
+
+/// How many times the limit they may take before nothing more is taken of any node. A member can spread a
+/// flood over nodes that it lets in, each of which stays below the limit.
+const CEILING_FACTOR: usize = 4;
 
 /// How many changes are forgotten at most by one step.
 pub const FORGOTTEN_MAX: usize = 4096;
@@ -131,31 +135,67 @@ impl Replica {
         self.by_node.iter().map(|(node, bytes)| (*node, *bytes)).max_by_key(|(_, bytes)| *bytes)
     }
 
-    /// Whether nothing more is taken of a node: all changes together take far more room than they may, and
-    /// those of this node alone take more than all may, which no honest node's can. The nodes that no
-    /// record names count as one, for anybody can make up many.
+    /// Whether nothing more is taken of a node: it wrote too much, or all nodes together did.
     pub fn is_flooded_by(&self, node: &NodeId) -> bool {
-        let limit = self.limits.total_bytes.saturating_add(self.limits.reserve_bytes);
+        self.is_at_ceiling() || self.wrote_too_much(node)
+    }
+
+    /// Whether a change is not taken because of a flood. At the ceiling, changes that help to end it still are.
+    pub(super) fn has_no_room_for(&self, change: &SignedChange) -> bool {
+        let writer = change.dot.writer.node;
+        let helps = |document: &Document| {
+            let freed =
+                if change.remove { document.sizes().live } else { document.freed_by(change) };
+            let ends_once = |field: &&str| {
+                change.set.contains_key(*field)
+                    && document.siblings(field).all(|said| said.dot.writer.node != writer)
+            };
+            freed >= change.size_bytes()
+                || change.path.is_of_member()
+                    && self.names(&writer)
+                    && ENDING_FIELDS.iter().any(ends_once)
+        };
+        self.wrote_too_much(&writer)
+            || self.is_at_ceiling() && !self.document(&change.path).is_some_and(helps)
+    }
+
+    fn is_at_ceiling(&self) -> bool {
+        self.bytes > self.whole_limit().saturating_mul(CEILING_FACTOR)
+    }
+
+    fn whole_limit(&self) -> usize {
+        self.limits.total_bytes.saturating_add(self.limits.reserve_bytes)
+    }
+
+    fn names(&self, node: &NodeId) -> bool {
+        self.documents.contains_key(&Path::of_member(node))
+    }
+
+    /// Whether all changes together take far more room than they may, and those of this node alone take more
+    /// than all may, which no honest node's can. The nodes that no record names count as one, for anybody can
+    /// make up many.
+    fn wrote_too_much(&self, node: &NodeId) -> bool {
+        let limit = self.whole_limit();
         if self.bytes <= limit.saturating_mul(FLOOD_FACTOR) {
             return false;
         }
-        let is_named = |node: &NodeId| {
-            let path = format!("@member/{node}").parse::<Path>();
-            path.is_ok_and(|path| self.documents.contains_key(&path))
-        };
-        let bytes: usize = match is_named(node) {
+        let bytes: usize = match self.names(node) {
             true => self.by_node.get(node).copied().unwrap_or(0),
-            false => self.by_node.iter().filter(|(node, _)| !is_named(node)).map(|(_, b)| b).sum(),
+            false => {
+                self.by_node.iter().filter(|(node, _)| !self.names(node)).map(|(_, b)| b).sum()
+            }
         };
         bytes > limit
     }
 
     /// How much room is taken, and how much may be. Where the live records exceed the reserve, the
-    /// excess is taken off the limit of the settings.
+    /// excess is taken off the limit of the settings, but at most half of it: what a hostile member has put
+    /// into records stays after its removal.
     pub fn room(&self) -> Room {
         let (settings, records) = (self.settings.sizes, self.records.sizes);
         let reserve = self.limits.reserve_bytes;
-        let limit = self.limits.total_bytes.saturating_sub(records.live.saturating_sub(reserve));
+        let total = self.limits.total_bytes;
+        let limit = total - records.live.saturating_sub(reserve).min(total / 2);
         Room { settings, records, limit, reserve }
     }
 
@@ -183,13 +223,18 @@ impl Replica {
             let freed: usize = of_kind().map(|change| self.freed_by(change)).sum();
             let live = pool.sizes.live;
             let after = (live + bytes).saturating_sub(freed);
-            if after <= limit.max(live) {
+            // Records of other nodes take no room from those of this node: it can always invite and admit.
+            let own_fit = || {
+                let own = self.signed_by(self.node_id()).filter(|change| change.path.is_reserved());
+                own.map(SignedChange::size_bytes).sum::<usize>() + bytes <= limit
+            };
+            if after <= limit.max(live) || reserved && own_fit() {
                 continue;
             }
             let for_repairs = reserved || after <= limit + self.limits.reserve_bytes;
             let adds = |change: &&SignedChange| {
                 let takes_away = change.set.is_empty() && change.trial.is_none();
-                !(takes_away || for_repairs && self.repairs(change))
+                !(takes_away || change.is_testimony() || for_repairs && self.repairs(change))
             };
             if let Some(change) = of_kind().find(adds) {
                 return Err(WriteError::Full(Box::new(Full {

@@ -1,10 +1,14 @@
 //! Twins: two different changes to which their writer gave one number. No unaltered agent does so. All nodes
-//! keep the same one of them, whichever they met first.
+//! keep the same one of them, whichever they met first. What the other one said of members stays in force, and the
+//! proof against the writer reaches all nodes (see `change/testimony.rs`).
 
 use std::collections::BTreeMap;
 
-use super::change::ChangeHash;
-use super::{Dot, Outputs, Replica, SignedChange, Writer, known};
+use serde_json::Value;
+
+use super::change::{ChangeHash, QUOTED, TWICE};
+use super::document::is_terminal;
+use super::{Dot, Edit, Outputs, Path, Replica, SignedChange, Writer, known};
 use crate::id::NodeId;
 use crate::time::Now;
 
@@ -16,8 +20,11 @@ impl Replica {
     }
 
     /// Notes where a change does not fit those of its writer that are beside it: then the writer gave one
-    /// number to two changes, and other nodes hold the other one.
+    /// number to two changes, and other nodes hold the other one. Also notes where it proves that of a member.
     pub(super) fn look_beside(&mut self, change: &SignedChange) {
+        if let Some((proof, _)) = change.twins() {
+            self.twice.entry(proof.dot.writer.node).or_insert(proof.dot.seq);
+        }
         let Dot { writer, seq } = change.dot;
         let before = self.hash_of(&Dot { writer, seq: seq.saturating_sub(1) });
         let next = self.change(&Dot { writer, seq: seq + 1 });
@@ -38,13 +45,31 @@ impl Replica {
     ) -> Outputs {
         self.twice.entry(held.dot.writer.node).or_insert(held.dot.seq);
         self.give_up_writer(&held);
-        if held.mark() <= change.mark() {
-            return Outputs::default();
+        let record = Path::of_member(&held.dot.writer.node);
+        let proof =
+            self.document(&record).map(|_| (record, saying(TWICE, held.proof_with(&change))));
+        let mut outputs = Outputs::default();
+        if change.mark() < held.mark() {
+            self.forget(&held.dot);
+            self.take_out(&held);
+            self.look_at(&held.path);
+            outputs = self.accept(change, false, now);
+            outputs.testimony.extend(restated(&held).map(|edit| (held.path.clone(), edit)));
+            // Views are read anew only for the records that are told.
+            outputs.notify.extend(Some(held).filter(|held| held.path.is_reserved()));
         }
-        self.forget(&held.dot);
-        self.take_out(&held);
-        self.look_at(&held.path);
-        self.accept(change, false, now)
+        outputs.testimony.extend(proof);
+        outputs.testimony.retain(|(path, edit)| self.lacks_testimony(path, edit));
+        outputs
+    }
+
+    /// Whether no node has written this testimony yet. One proof against a member is enough.
+    pub(super) fn lacks_testimony(&self, path: &Path, edit: &Edit) -> bool {
+        let Some(document) = self.document(path) else { return true };
+        !edit.set.iter().all(|(field, value)| {
+            let mut said = document.siblings(field.as_str());
+            said.any(|change| field.as_str() == TWICE || change.set.get(field) == Some(value))
+        })
     }
 
     /// The nodes that gave one number to two changes, each with such a number. No unaltered agent does
@@ -72,4 +97,19 @@ impl Replica {
             self.documents.insert(change.path.clone(), Box::new(anew));
         }
     }
+}
+
+/// The edit that keeps in force what a change said in terminal fields of a member's record, if anything.
+fn restated(dropped: &SignedChange) -> Option<Edit> {
+    if dropped.is_testimony() {
+        return Some(Edit { set: dropped.set.clone().into_iter().collect(), ..Edit::default() });
+    }
+    let lasts = dropped.path.is_of_member()
+        && dropped.set.keys().any(|field| is_terminal(&dropped.path, field));
+    lasts.then(|| saying(QUOTED, dropped.quotation()))
+}
+
+fn saying(field: &str, value: Value) -> Edit {
+    let field = field.parse().expect("a word is the name of a field");
+    Edit { set: [(field, value)].into(), ..Edit::default() }
 }

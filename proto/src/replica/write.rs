@@ -7,8 +7,8 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::change::{
-    Actor, Change, ChangeError, ChangeHash, SignedChange, Stamp, Trial, WALL_MS_MAX, named_max,
-    sign_all,
+    Actor, Change, ChangeError, ChangeHash, SignedChange, Stamp, Trial, WALL_MS_MAX,
+    is_small_record, named_max, sign_all,
 };
 use super::commit::{COMMIT_BYTES_MAX, COMMIT_CHANGES_MAX, CommitRange};
 use super::document::{Document, is_terminal};
@@ -295,7 +295,7 @@ impl Replica {
         let known = |writer: &Writer| known(&self.vector, &self.floor, writer);
         let seen = |extent| {
             // Nothing supersedes a terminal field.
-            let is_named = |field: &&Field| !(path.is_reserved() && is_terminal(field));
+            let is_named = |field: &&Field| !is_terminal(path, field);
             let based_on = match edit.remove {
                 true => {
                     let fields = document.touched_fields(extent).filter(is_named);
@@ -384,12 +384,16 @@ impl Replica {
         }
         edit.set.retain(|field, value| !document.says_already(field, Some(value)));
         // Nothing takes a terminal field away.
-        edit.unset.retain(|field| !(path.is_reserved() && is_terminal(field)));
+        edit.unset.retain(|field| !is_terminal(path, field));
         let depth = edit.set.values().map(codec::json_depth).max().unwrap_or(0);
         let of = || path.to_string();
         bounded(of, "the nesting of a value", depth, codec::JSON_DEPTH_MAX)?;
         // Two sides of a partition can make a document larger together than one write may. So an edit
         // that does not add to its document is bounded by what it sets alone.
+        // So is an edit of a member's record, or one that ends something: any member could fill that record up.
+        let stands_alone =
+            is_small_record(path) || edit.set.keys().any(|field| is_terminal(path, field));
+        let document = if stands_alone { &empty } else { document };
         let count = match document.count_with(&edit.set, &edit.unset) {
             more if more > document.count() => more,
             _ => edit.set.len(),

@@ -1,20 +1,15 @@
 //! The changes by which nodes show each other who belongs and who no longer does.
 
-use super::precedence::{ADMITTED, AGAIN, LEFT, Place, setting};
+use super::precedence::{ADMITTED, AGAIN, LEFT, admission_of, setting};
 use super::records::member_at;
 use super::{Member, Roster, Standing, member_path, removal};
 use crate::id::NodeId;
-use crate::replica::{Document, Replica, SignedChange};
+use crate::replica::{Replica, SignedChange};
 
 /// Whether a change lets a node in.
 pub fn is_admission(change: &SignedChange) -> bool {
     member_at(&change.path).is_some()
         && [ADMITTED, AGAIN].iter().any(|f| change.set.contains_key(*f))
-}
-
-/// The change that let a node in.
-fn admission_of(node: NodeId, document: &Document) -> Option<&SignedChange> {
-    Place::read(node, document, "").map(|place| place.admission)
 }
 
 /// The changes that vouch for a node to a peer that has not heard of it: its admission, that of the
@@ -81,7 +76,9 @@ pub fn admissions_by(
     most: usize,
 ) -> Vec<SignedChange> {
     let theirs = roster.current().filter(|member| member.admitted_by == *node);
-    let admission = |member: &Member| replica.change(&member.admission?).cloned();
+    let admission = |member: &Member| {
+        admission_of(member.id, replica.document(&member_path(&member.id))?).cloned()
+    };
     let mut admissions: Vec<_> = theirs.filter_map(admission).collect();
     admissions.sort_by_key(|change| change.stamp());
     let surplus = admissions.len().saturating_sub(most);

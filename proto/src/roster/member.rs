@@ -9,7 +9,7 @@ use super::HostKey;
 use super::Roster;
 use super::acceptance::{self, Unaccepted};
 use super::name::{NodeName, cut};
-use super::precedence::{ADMITTED, Place};
+use super::precedence::{ADMITTED, Place, setting};
 use super::removal::{self, Removal};
 use crate::address::Address;
 use crate::id::{InviteId, NodeId};
@@ -150,7 +150,8 @@ impl Member {
     /// names no member, unless it says that the node was removed. How the node stands follows from
     /// the records of all ([`removal`]).
     pub(super) fn read(id: NodeId, document: &Document) -> Option<Self> {
-        let given_name = match document.value("name").and_then(Value::as_str) {
+        let quoted_name = || document.quoted(ADMITTED).last()?.set.get("name");
+        let given_name = match document.value("name").or_else(quoted_name).and_then(Value::as_str) {
             Some(name) if name.parse::<NodeName>().is_ok() => name.to_owned(),
             _ => format!("node-{}", id.short()),
         };
@@ -158,7 +159,7 @@ impl Member {
         let place = Place::read(id, document, &given_name);
         let admission = match &place {
             Some(place) => place.admission,
-            None => document.siblings("removed").next()?,
+            None => setting(document, "removed").next()?,
         };
         let admitted = place.as_ref().map_or(admission.stamp(), |place| place.admitted);
         let texts = |name: &str| {
@@ -169,7 +170,7 @@ impl Member {
         let addresses = addresses.map(Address::canonical).take(ADDRESSES_MAX).collect();
         let seen = texts("seen").filter_map(|text| text.parse().ok());
         let seen = seen.map(canonical).take(SEEN_MAX).collect();
-        let said = document.siblings(ADMITTED).filter_map(|change| change.set.get(ADMITTED)).last();
+        let said = place.as_ref().and_then(|place| place.terms);
         let invite = said.and_then(|said| said.get("invite")?.as_str()?.parse().ok());
         let used = said.and_then(|said| said.get("used")?.as_array()).into_iter().flatten();
         let used = used.take(USED_MAX).filter_map(|used| {

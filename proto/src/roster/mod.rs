@@ -12,12 +12,15 @@ mod acceptance;
 mod events;
 mod evidence;
 mod host_key;
+#[cfg(test)]
+mod hostile;
 mod invites;
 mod member;
 mod name;
 mod precedence;
 mod records;
 mod removal;
+mod strangers;
 #[cfg(test)]
 mod tests;
 
@@ -40,6 +43,7 @@ pub use self::name::{
 };
 pub use self::records::{datacenter_path, invite_path, member_path};
 pub use self::removal::{ALONE_MAX, Removal, is_objection, objection_of};
+pub use self::strangers::strangers;
 pub use crate::links::ADDRESSES_MAX;
 
 /// Why a text names no member.

@@ -25,8 +25,9 @@
 //! No record tells a time of the past, for its writer could invent one. Each time is the stamp of
 //! the change in question, and each change is signed by its writer. So the admission of a member
 //! leaves the first one as it is, and writes another field. Only the node itself can say that it
-//! left. Only the founder lets itself in. And a claim begins at the earliest with the membership,
-//! which another node signed: a member that dates its own changes back gains no name by that.
+//! left. Only the founder lets itself in. No change supersedes an admission. And a claim begins at
+//! the earliest with the membership, which another node signed: a member that dates its own changes
+//! back gains no name by that.
 //!
 //! Names are compared without their case.
 
@@ -58,6 +59,8 @@ const SUCCESSION_MAX: usize = 64;
 pub(super) struct Place<'d> {
     /// The change that let it in.
     pub(super) admission: &'d SignedChange,
+    /// What its latest admission says of invitations.
+    pub(super) terms: Option<&'d Value>,
     /// When it was let in last.
     pub(super) admitted: Stamp,
     pub(super) since: Hlc,
@@ -71,11 +74,8 @@ impl<'d> Place<'d> {
     /// let it in.
     pub(super) fn read(id: NodeId, document: &'d Document, given: &str) -> Option<Self> {
         let is_own = |change: &&SignedChange| change.dot.writer.node == id;
-        let (own, mut first): (Vec<_>, Vec<_>) = setting(document, ADMITTED).partition(is_own);
-        if first.is_empty() {
-            // The founder's own admission is the first that its record ever had.
-            first.extend(own.into_iter().filter(|change| founds(change)));
-        }
+        let first = setting(document, ADMITTED).filter(|change| !is_own(change) || founds(change));
+        let first: Vec<_> = first.collect();
         let again = setting(document, AGAIN).filter(|change| !is_own(change));
         let left = setting(document, LEFT).filter(is_own).last();
         let counts = |change: &&SignedChange| left.is_none_or(|left| change.stamp() > left.stamp());
@@ -85,7 +85,7 @@ impl<'d> Place<'d> {
             valid.clone().next_back().or(again.first().copied()).or(first.last().copied())?;
         let times = || valid.clone().chain(again.iter().copied()).map(|change| change.stamp());
         let is_out = times().next().is_none();
-        let since = if is_out { first.first().map(|c| c.at) } else { times().map(|s| s.at).min() };
+        let since = if is_out { first.last().map(|c| c.at) } else { times().map(|s| s.at).min() };
         let since = since.unwrap_or(admission.at);
         let gives = |change: &&SignedChange| {
             change.set.get("name").and_then(Value::as_str).is_some_and(|name| name == given)
@@ -93,6 +93,7 @@ impl<'d> Place<'d> {
         let named = setting(document, "name").find(gives).map_or(since, |change| change.at);
         Some(Self {
             admission,
+            terms: first.last().and_then(|change| change.set.get(ADMITTED)),
             admitted: times().max().unwrap_or(admission.stamp()),
             since,
             claim: named.max(since),
@@ -106,22 +107,28 @@ impl<'d> Place<'d> {
     }
 }
 
+/// The change that let a node in.
+pub(super) fn admission_of(node: NodeId, document: &Document) -> Option<&SignedChange> {
+    Place::read(node, document, "").map(|place| place.admission)
+}
+
 /// Whether a node let itself in by founding the Data Center.
-fn founds(admission: &SignedChange) -> bool {
-    if admission.based_on.get(ADMITTED).is_some() {
-        return false;
-    }
+pub(super) fn founds(admission: &SignedChange) -> bool {
     let at_ms = admission.set.get(ADMITTED).and_then(|admitted| admitted["at_ms"].as_u64());
     let founded = |at_ms| DataCenterId::founded(&admission.dot.writer.node, at_ms);
     at_ms.map(founded) == Some(admission.datacenter)
 }
 
-/// The siblings of a field that set a value, earliest first.
+/// The siblings of a field that set a value, and the quoted changes that do, earliest first.
 pub(super) fn setting<'d>(
     document: &'d Document,
     field: &'static str,
 ) -> impl Iterator<Item = &'d SignedChange> {
-    document.siblings(field).filter(move |change| change.set.contains_key(field))
+    let siblings = document.siblings(field).filter(|change| change.set.contains_key(field));
+    let mut all: Vec<_> = siblings.chain(document.quoted(field)).collect();
+    all.sort_by_key(|change| (change.stamp(), change.hash()));
+    all.dedup_by_key(|change| change.hash());
+    all.into_iter()
 }
 
 impl Roster {
@@ -207,15 +214,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::identity::Keypair;
     use crate::replica::{Actor, Replica};
-    use crate::roster::tests::{merge, replica, write, write_as};
+    use crate::roster::tests::{id, merge, replica, write, write_as};
     use crate::roster::{JOIN_DOOR, NodeName, member_path};
     use crate::time::Now;
-
-    fn id(n: u8) -> NodeId {
-        Keypair::from_seed([n; 32]).node_id()
-    }
 
     fn admit(replica: &mut Replica, n: u8, name: &str, wall_ms: u64) -> SignedChange {
         let edit = admission(replica, n, name, wall_ms);

@@ -18,7 +18,7 @@ pub fn datacenter_path() -> Path {
 
 /// The record of a member.
 pub fn member_path(id: &NodeId) -> Path {
-    format!("@member/{id}").parse().expect("an id in hex is a well-formed part of a path")
+    Path::of_member(id)
 }
 
 /// The record of an invitation.

@@ -36,7 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 
-use super::precedence::setting;
+use super::precedence::{admission_of, setting};
 use super::records::{edit, member_at};
 use super::{Ending, Member, Roster, Standing, member_path};
 use crate::id::NodeId;
@@ -51,7 +51,7 @@ const WORDS: usize = 2;
 /// The fields of a member's record.
 const REMOVED: &str = "removed";
 /// The node revokes its removal. This field is terminal, as the removal is
-/// ([`crate::replica::document`]): of each node the first word stays.
+/// ([`crate::replica::document`]): every word stays.
 const OBJECTS: &str = "revoked";
 
 /// The word of one member that a node is to be out.
@@ -59,8 +59,9 @@ const OBJECTS: &str = "revoked";
 pub struct Removal {
     pub(super) dot: Dot,
     stamp: Stamp,
-    /// Which of its writer's removals it is, from 1, as the writer says.
-    number: u64,
+    /// Which of its writer's removals it is, from 1, as the writer says. A writer that has said so several times
+    /// has used up each number.
+    numbers: BTreeSet<u64>,
     /// Who asked for it.
     pub asked: Ending,
 }
@@ -68,17 +69,25 @@ pub struct Removal {
 impl Removal {
     /// The removals of a node on record, one of each member that wrote any, earliest first.
     pub(super) fn all(document: &Document) -> Vec<Self> {
-        let number = |change: &SignedChange| change.set.get(REMOVED)?.get("number")?.as_u64();
-        let removal = |change: &SignedChange| Self {
-            dot: change.dot,
-            stamp: change.stamp(),
-            number: number(change).unwrap_or(0),
-            asked: Ending::of(change),
-        };
-        let mut removals: Vec<_> = setting(document, REMOVED).map(removal).collect();
+        let mut words = BTreeMap::new();
+        for change in setting(document, REMOVED) {
+            let (dot, stamp) = (change.dot, change.stamp());
+            let first = || Self { dot, stamp, numbers: BTreeSet::new(), asked: Ending::of(change) };
+            words.entry(dot.writer.node).or_insert_with(first).numbers.extend(number(change));
+        }
+        let mut removals: Vec<_> = words.into_values().collect();
         removals.sort_unstable_by_key(|removal| removal.stamp);
         removals
     }
+
+    /// Its writer with each of its numbers by which one word is enough.
+    fn given(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        self.numbers.range(1..=ALONE_MAX).map(|number| (self.asked.by, *number))
+    }
+}
+
+fn number(removal: &SignedChange) -> Option<u64> {
+    removal.set.get(REMOVED)?.get("number")?.as_u64()
 }
 
 /// Whether a node says in its own record that it objects to its removal.
@@ -146,14 +155,9 @@ impl Roster {
     /// Finds out which removals count, and how each node stands.
     pub(super) fn settle_removals(&mut self) {
         let mut given: BTreeMap<(NodeId, u64), usize> = BTreeMap::new();
-        for removal in self.all().flat_map(|member| &member.removals) {
-            *given.entry((removal.asked.by, removal.number)).or_default() += 1;
+        for number in self.all().flat_map(|member| &member.removals).flat_map(Removal::given) {
+            *given.entry(number).or_default() += 1;
         }
-        let alone: BTreeSet<_> = given
-            .into_iter()
-            .filter(|((_, number), nodes)| (1..=ALONE_MAX).contains(number) && *nodes == 1)
-            .map(|(given, _)| given)
-            .collect();
         let settled = |member: &Member| {
             let removals = &member.removals;
             let has_word = |removal: &&Removal| {
@@ -161,8 +165,7 @@ impl Roster {
             };
             let words = || removals.iter().filter(has_word);
             let is_enough = |removal: &Removal| {
-                let by = removal.asked.by;
-                by == member.id || alone.contains(&(by, removal.number))
+                removal.asked.by == member.id || removal.given().any(|number| given[&number] == 1)
             };
             let is_final = words().count() >= WORDS || words().any(is_enough);
             let removed = removals.first().filter(|_| is_final || !member.objects);
@@ -185,19 +188,28 @@ impl Roster {
 /// as many members as are needed, each behind the admission of the member. Where one member's word is
 /// not enough because it gave the number twice, the other removal of that number comes first.
 pub(super) fn evidence(replica: &Replica, roster: &Roster, member: &Member) -> Vec<SignedChange> {
-    let others = roster.all().filter(|other| other.id != member.id && !member.is_final);
-    let same = |other: &&Removal| {
-        let is_same = |r: &Removal| (r.asked.by, r.number) == (other.asked.by, other.number);
-        member.removals.iter().any(is_same)
+    let mut others = roster.all().filter(|other| other.id != member.id && !member.is_final);
+    let record = |node: &NodeId| replica.document(&member_path(node));
+    // Where a member has said it several times, the change with the lowest number is shown.
+    let change_of = |node: &NodeId, removal: &Removal| {
+        let said = setting(record(node)?, REMOVED)
+            .filter(|change| change.dot.writer.node == removal.asked.by);
+        said.min_by_key(|change| number(change).filter(|number| *number > 0).unwrap_or(u64::MAX))
     };
-    let twice = others.flat_map(|other| &other.removals).find(same);
-    let admission = |removal: &Removal| roster.member(&removal.asked.by)?.admission;
+    let given: BTreeSet<_> = member.removals.iter().flat_map(Removal::given).collect();
+    let twice = others.find_map(|other| {
+        let same = other
+            .removals
+            .iter()
+            .find(|removal| removal.given().any(|one| given.contains(&one)))?;
+        change_of(&other.id, same)
+    });
+    let admission = |removal: &Removal| admission_of(removal.asked.by, record(&removal.asked.by)?);
     let (known, unknown): (Vec<_>, Vec<_>) =
         member.removals.iter().partition(|removal| admission(removal).is_some());
     let words = known.into_iter().chain(unknown).take(WORDS);
-    let words = words.flat_map(|removal| [admission(removal), Some(removal.dot)]).flatten();
-    let shown = twice.map(|removal| removal.dot).into_iter().chain(words);
-    shown.filter_map(|dot| replica.change(&dot).cloned()).collect()
+    let words = words.flat_map(|removal| [admission(removal), change_of(&member.id, removal)]);
+    twice.into_iter().chain(words.flatten()).cloned().collect()
 }
 
 #[cfg(test)]
@@ -207,26 +219,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::identity::Keypair;
     use crate::replica::Actor;
-    use crate::roster::tests::{merge, replica, write, write_as};
+    use crate::roster::tests::{fleet, id, merge, write, write_as};
     use crate::roster::{RosterEvent, ending_of};
     use crate::time::Now;
-
-    fn id(n: u8) -> NodeId {
-        Keypair::from_seed([n; 32]).node_id()
-    }
-
-    /// A Data Center of so many nodes, from 1 on.
-    fn fleet(nodes: u8) -> Replica {
-        let mut a = replica(1);
-        for n in 1..=nodes {
-            let name = format!("pve-{n}").parse().unwrap();
-            let edit = Roster::of(&a).admission(&id(n), &name, &[], None, u64::from(n));
-            write(&mut a, &member_path(&id(n)), edit, u64::from(n));
-        }
-        a
-    }
 
     fn remove(replica: &mut Replica, n: u8, by: u8, wall_ms: u64) -> SignedChange {
         let edit = Roster::of(replica).removal(id(by), wall_ms);
@@ -372,7 +368,7 @@ mod tests {
                 for n in 3..=10 {
                     let member = roster.member(&id(n)).unwrap();
                     let is_final = matches!(member.standing, Standing::Removed(_))
-                        && member.removals.iter().any(|r| r.asked.by == id(1) && r.number <= ALONE_MAX);
+                        && member.removals.iter().any(|r| r.asked.by == id(1) && r.given().count() > 0);
                     if is_final || member.removals.len() >= WORDS {
                         out.insert(n);
                     }

@@ -42,6 +42,21 @@ pub(super) fn replica(n: u8) -> Replica {
     Replica::new(datacenter(), Keypair::from_seed([n; 32]), Limits::default())
 }
 
+pub(super) fn id(n: u8) -> NodeId {
+    Keypair::from_seed([n; 32]).node_id()
+}
+
+/// A Data Center of so many nodes, from 1 on.
+pub(super) fn fleet(nodes: u8) -> Replica {
+    let mut a = replica(1);
+    for n in 1..=nodes {
+        let name = format!("pve-{n}").parse().unwrap();
+        let edit = Roster::of(&a).admission(&id(n), &name, &[], None, u64::from(n));
+        write(&mut a, &member_path(&id(n)), edit, u64::from(n));
+    }
+    a
+}
+
 pub(super) fn write(replica: &mut Replica, path: &Path, edit: Edit, wall_ms: u64) -> SignedChange {
     let actor = Actor { who: "root".into(), via: "test".into() };
     let now = Now { mono: Duration::ZERO, wall_ms };

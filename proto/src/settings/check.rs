@@ -178,7 +178,9 @@ pub(super) fn meant(kind: &Kind, value: Value) -> Value {
             values.into_iter().map(|value| meant(each, value)).collect()
         }
         // What is read from a file or a prompt comes as a text, and so do secrets with names.
-        (Kind::Named(_), Value::String(text)) => serde_json::from_str(&text).map_or(Value::String(text), Value::Object),
+        (Kind::Named(_), Value::String(text)) => {
+            serde_json::from_str(&text).map_or(Value::String(text), Value::Object)
+        }
         (Kind::Choice(words), Value::Number(number)) if words.contains(&&*number.to_string()) => {
             number.to_string().into()
         }

@@ -9,7 +9,7 @@ use peerage_proto::access::CallHead;
 use peerage_proto::admission::exchange::{JoinerFrame, MemberFrame, UsesAnswer, UsesQuestion};
 use peerage_proto::notify::Dispatch;
 use peerage_proto::replica::sync::{PushFrame, SyncFrame, verified};
-use peerage_proto::wire::{Answer, ClockReading, Detour, Hello};
+use peerage_proto::wire::{Answer, ClockReading, Detour, Hello, TwinWord};
 
 macro_rules! reads_back {
     ($frame:ty, $bytes:expr) => {
@@ -40,6 +40,7 @@ fuzz_target!(|data: &[u8]| {
         _ => {
             let _ = CallHead::decode(bytes);
             let _ = Detour::decode(bytes);
+            let _ = TwinWord::decode(bytes);
         }
     }
 });

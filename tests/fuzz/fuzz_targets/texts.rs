@@ -50,6 +50,7 @@ fuzz_target!(
         let _ = text::decoded(words.as_bytes().to_vec());
         let _ = text::without_comments(words);
         let _ = text::one_word(words);
-        let _ = text::url_encoded(words, true);
+        let _ = text::url_decoded(words);
+        assert_eq!(text::url_decoded(&text::url_encoded(words, true)).as_deref(), Some(words));
     }
 );

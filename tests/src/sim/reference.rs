@@ -49,7 +49,9 @@ impl Shown {
             changes.iter().flat_map(|e| e.change.set.keys().chain(&e.change.unset)).collect();
         let mut shown = Self::default();
         for field in fields {
-            if path.is_reserved() && ["removed", "revoked"].contains(&field.as_str()) {
+            if path.is_reserved()
+                && ["removed", "revoked", "admitted", "again"].contains(&field.as_str())
+            {
                 let said = changes.iter().filter(|e| e.change.set.contains_key(field));
                 if let Some(first) = said.min_by_key(|e| e.change.stamp()) {
                     let value = first.change.set[field].clone();

@@ -40,8 +40,8 @@ pub(crate) const RENAMED: &str = "renamed";
 pub(crate) const OWN: &str = "hostile";
 const OWN_MAX: u64 = 3_000;
 
-/// Below what path it writes in the names of strangers. What these signed is none of its deeds.
-const OF_STRANGERS: &str = "strangers";
+/// Below what path it writes in the names of strangers: among its own settings, which are all taken back.
+const OF_STRANGERS: &str = "hostile/strangers";
 
 /// How many members and invitations it makes up.
 const GUESTS_MAX: usize = 200;

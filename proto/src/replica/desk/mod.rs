@@ -232,6 +232,17 @@ impl<R> Desk<R> {
         all
     }
 
+    /// Writes what merges have called for ([`Outputs::testimony`]), so that it gets on disk together with
+    /// them. `incarnation` draws a number at random. Answers with what could not be written.
+    pub fn testify(&mut self, mut incarnation: impl FnMut() -> u64, now: Now) -> Vec<WriteError> {
+        let testimony = mem::take(&mut self.gathering.outputs.testimony);
+        let write = |(path, edit)| {
+            let edits = self.replica.lacks_testimony(&path, &edit).then(|| vec![(path, edit)])?;
+            self.write(edits, Actor::agent(), incarnation(), false, now).err()
+        };
+        testimony.into_iter().filter_map(write).collect()
+    }
+
     /// Takes over what a peer has seen at the end of a session, as [`Replica::absorb`].
     pub fn absorb(&mut self, seen: &Seen) {
         let outputs = self.replica.absorb(seen);

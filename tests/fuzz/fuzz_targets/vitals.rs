@@ -1,0 +1,38 @@
+//! What members tell each other of themselves. Each piece is a message, in the order in which it comes.
+
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use peerage_fuzz::{DATACENTER, now, piece, pieces, sow};
+use peerage_proto::identity::Keypair;
+use peerage_proto::vitals::{Book, MESSAGE_MAX, Vitals};
+
+fn key(n: u8) -> Keypair {
+    Keypair::from_seed([n; 32])
+}
+
+/// The book of one of two members.
+fn book(n: u8) -> Book {
+    let mut book = Book::new(key(n), DATACENTER, 1, &Vitals::default());
+    book.keep(&[key(1 - n).node_id()].into());
+    book
+}
+
+/// A question of the other member, and its answer to one.
+fn sample() -> Vec<u8> {
+    let heard = book(1).hear(now(0).mono, key(0).node_id(), &book(0).ask());
+    let answer = heard.ok().and_then(|heard| heard.answer).expect("a question is answered");
+    [piece(&book(1).ask()), piece(&answer)].concat()
+}
+
+fuzz_target!(
+    init: sow([sample()]),
+    |data: &[u8]| {
+        let (mut book, from) = (book(0), key(1).node_id());
+        for (at, message) in pieces(data).enumerate() {
+            let heard = book.hear(now(at as u64 * 300).mono, from, message);
+            let answer = heard.ok().and_then(|heard| heard.answer).unwrap_or_default();
+            assert!(answer.len() <= MESSAGE_MAX && book.entries() <= 2);
+        }
+    }
+);
