@@ -19,6 +19,7 @@ pub mod daemon;
 pub mod demo;
 pub mod door;
 pub mod feed;
+mod formats;
 pub mod guide;
 pub mod hands;
 pub mod host;

@@ -24,7 +24,7 @@ pub use own::{SCHEMA, are_all, may_hold_schema, own_faults, schema_faults, schem
 pub use references::{Reference, nodes, references, renamed, secrets_given};
 pub use schema::json_schema;
 pub use sections::SECTIONS;
-pub use stored::{for_node, for_programs, for_readers, in_force, is_for, typed};
+pub use stored::{by_own_schema, for_node, for_programs, for_readers, in_force, is_for, typed};
 
 /// A text in the languages of the pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -166,6 +166,7 @@ impl Shared {
                     continue;
                 }
                 "AUTH" => "235 welcome\r\n",
+                "RCPT" if line.contains("<gone@") => "550 no such user\r\n",
                 "DATA" => {
                     stream.get_mut().write_all(b"354 go on\r\n")?;
                     // Long lines come in parts (RFC 2045, section 6.7).

@@ -58,6 +58,13 @@ fn who_came_beyond_the_uses_is_told_everywhere_and_lets_nobody_in_until_it_is_ac
     fleet[3].cli(&["invite"]).exits(REFUSED).says(&["pve-3 came by it before", "accept pve-4"]);
     fleet[3].cli(&["members", "accept", "pve-4"]).exits(REFUSED).says(&["not accepted itself"]);
     fleet[2].cli(&["members", "accept", "pve-9"]).exits(3);
+    fleet[0]
+        .cli_with(&["settings", "set", "app/db", "key=-", "--secret", "--wait", "all"], "hunter2")
+        .exits(0);
+    let reveal = |agent: &Agent| agent.cli(&["settings", "get", "app/db", "--reveal"]);
+    until("the others get the key", LATER, || reveal(&fleet[2]).code, |code| *code == 0);
+    fleet.converged();
+    reveal(&fleet[3]).exits(REFUSED).says(&["key does not open"]);
 
     fleet[2].cli(&["members", "accept", "pve-4"]).exits(0).says(&["pve-4 is accepted"]);
 
@@ -69,6 +76,7 @@ fn who_came_beyond_the_uses_is_told_everywhere_and_lets_nobody_in_until_it_is_ac
     let notices = || fleet[3].status()["notices"].to_string();
     until("nothing is left to do", LATER, notices, |n| !n.contains("members accept"));
     fleet[1].cli(&["members", "accept", "pve-4"]).exits(0).says(&["accepted already"]);
+    until("it gets the key", LATER, || reveal(&fleet[3]).stdout, |shown| shown.contains("hunter2"));
     let fifth = Agent::start("pve-5");
     fifth.join(&fleet[3].invite(json!({}))).expect("it invites like any other now");
     fleet.push(fifth);

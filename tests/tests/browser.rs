@@ -8,7 +8,7 @@ use peerage_tests::{Agent, Browser, Fleet, skipped};
 use serde_json::json;
 
 /// The pages of a member. The first six are looked at in every way also where time is short.
-const PAGES: [(&str, &str); 24] = [
+const PAGES: [(&str, &str); 28] = [
     ("summary", "/"),
     ("nodes", "/nodes"),
     ("node", "/nodes/pve-2"),
@@ -17,6 +17,10 @@ const PAGES: [(&str, &str); 24] = [
     ("permissions", "/permissions?user=ada&right=settings.modify&path=/settings/storages"),
     ("settings", "/settings"),
     ("history", "/history/storages/nas1"),
+    ("effects", "/effects/storages/nas1"),
+    ("import", "/import"),
+    ("earlier", "/earlier"),
+    ("checks", "/checks"),
     ("reachability", "/reachability"),
     ("events", "/events"),
     ("find", "/find?q=nas"),

@@ -353,3 +353,47 @@ fn hands_that_were_killed_in_a_hook_or_a_section_run_the_command_again() {
     let done = || ["done-hook", "done-time"].map(|file| agent.file(file).exists());
     until("both are run to their end", LATER, done, |done| *done == [true; 2]);
 }
+
+#[test]
+fn a_thousand_writes_one_after_the_other_are_one_reload_unless_that_may_not_wait() {
+    let (agent, _hands) = handed("pve-1", &format!("{CONF}{TELL}"));
+    let (patient, hasty) = (conf(&agent).join("patient"), conf(&agent).join("hasty"));
+    let text = "{{ setting('app/web').port }}";
+    agent.set("app/web", json!({"port": 0}));
+    // A busy machine needs more than a second for these writes, and may pause between two of them.
+    agent.set(
+        "templates/patient",
+        json!({"text": text, "file": patient, "reload": "tell", "wait": 3, "wait-max": 600}),
+    );
+    agent.set("templates/hasty", json!({"text": text, "file": hasty, "wait-max": 1}));
+    says(&agent.file("told"), ".\n");
+    says(&hasty, "0");
+
+    let mut port = 0;
+    while port < 1000 || read(&hasty) == "0" {
+        port += 1;
+        agent.set("app/web", json!({ "port": port }));
+        assert!(port < 100_000, "the hasty template waits for ever");
+    }
+
+    says(&patient, &port.to_string());
+    until("it is in force", SOON, || agent.why_not_in_use("templates/patient"), Value::is_null);
+    assert_eq!(read(&agent.file("told")), ".\n.\n");
+}
+
+/// The command had taken a new document and then failed. It never heard that the document was removed.
+#[test]
+fn a_hook_that_failed_hears_of_a_removal() {
+    let (agent, hands) = handed("pve-1", "[command.tell]\nrun = ['false']\n");
+    agent.set("app/x", json!({"n": 1}));
+    agent.set("hooks/app", json!({"run": "tell", "paths": ["app"]}));
+    until(
+        "it fails",
+        LATER,
+        || agent.status()["notices"].to_string(),
+        |all| all.contains("hooks/app"),
+    );
+    agent.cli(&["settings", "unset", "app/x"]).exits(0);
+    hands.list(&about(&agent, TELL));
+    says(&agent.file("told"), "app/x\n.\n");
+}

@@ -107,10 +107,11 @@ const AGENT: &[(&str, &[&str])] = &[
     ),
     ("backup", &["store"]),
     ("certs", &["host", "store"]),
-    ("cli", &[]),
+    ("cli", &["formats"]),
     ("demo", &["cli"]),
     ("door", &["admission", "host", "membership", "mesh", "node", "repeats", "replica"]),
     ("feed", &[]),
+    ("formats", &[]),
     ("guide", &[]),
     ("hands", &[]),
     ("host", &["resolver", "store"]),
@@ -138,7 +139,7 @@ const AGENT: &[(&str, &[&str])] = &[
     ("replica", &["host", "mesh"]),
     ("resolver", &[]),
     ("store", &[]),
-    ("web", &["access", "api", "guide", "http"]),
+    ("web", &["access", "api", "formats", "guide", "http"]),
 ];
 
 /// Rooms of `agent` that may use only these modules of the rules; the others may use all.

@@ -164,11 +164,10 @@ fn a_founder_that_signs_its_first_changes_anew_puts_nobody_out_and_all_name_it()
     let own = own.iter().filter(|change| change.dot.writer.node == hostile.key().node_id());
     let twin = |first: &SignedChange| {
         let other = |n: u32| {
-            let path = format!("twins/{}/{n}", first.dot.seq).parse().expect("a path");
-            signed(
-                &Change { dot: first.dot, before: first.before, path, ..draft.clone() },
-                hostile.key(),
-            )
+            let mut twin = draft.clone();
+            twin.path = format!("twins/{}/{n}", first.dot.seq).parse().expect("a path");
+            (twin.dot, twin.before) = (first.dot, first.before);
+            signed(&twin, hostile.key())
         };
         let wins = |twin: &ByteBuf| {
             verified(vec![twin.clone()]).expect("it is signed")[0].hash() < first.hash()

@@ -168,3 +168,20 @@ fn a_folder_that_holds_other_files_is_left_as_it_is() {
     let left: Vec<_> = fs::read_dir(&folder).expect("it is there").map(Result::unwrap).collect();
     assert_eq!(left.len(), 1, "{left:?}");
 }
+
+#[test]
+fn a_document_that_does_not_fit_its_schema_leaves_the_last_good_file() {
+    let agent = mirroring("pve-1", "");
+    agent.create("north");
+    agent.set("custom/app/web", json!({"port": 80}));
+    says(&agent, "custom/app/web.json", &json!({"port": 80}));
+    agent.set("custom/app", json!({"json_schema": {"required": ["host"]}}));
+
+    agent.set("custom/app/web", json!({"port": 81}));
+
+    let why = || agent.why_not_in_use("custom/app/web").to_string();
+    until("it is held", SOON, why, |why| why.contains("does not fit the schema"));
+    assert_eq!(read(&file(&agent, "custom/app/web.json")), json!({"port": 80}));
+    agent.set("custom/app/web", json!({"host": "a"}));
+    says(&agent, "custom/app/web.json", &json!({"host": "a", "port": 81}));
+}

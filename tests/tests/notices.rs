@@ -3,8 +3,9 @@
 
 use std::fs;
 
+use peerage_tests::netlab::Trouble;
 use peerage_tests::patience::{LATER, SOON, until};
-use peerage_tests::{Agent, Fleet};
+use peerage_tests::{Agent, Fleet, Lab, Layout};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::{Value, json};
 
@@ -40,6 +41,12 @@ fn a_disk_that_takes_nothing_shows_on_all_nodes_and_once_in_the_log() {
     let shown = fleet[0].cli(&["status"]).exits(0);
     shown.says(&["journal", "LimitFSIZE", "times since"]);
 
+    let waited =
+        fleet[1].cli(&["settings", "set", "a/c", "x=1", "--wait", "all", "--timeout", "1s"]);
+    waited.exits(6).says(&["pve-1 says:", "journal"]);
+    let lag = fleet[1].cli(&["settings", "lag", "--json"]).exits(0).json();
+    assert!(lag[0]["message"].to_string().contains("journal"), "{lag}");
+
     limit(&fleet[0], Resource::Fsize, None);
     // Nobody writes: the agent finds out by itself.
     until("it is over", LATER, || self::notice(&fleet[0], "disk"), Value::is_null);
@@ -52,6 +59,23 @@ fn a_disk_that_takes_nothing_shows_on_all_nodes_and_once_in_the_log() {
     let lines = log.lines().filter(|line| line.contains("cannot write")).count();
     assert!((1..=2).contains(&lines), "{lines} lines of it in the log: {log}");
     fleet[0].set("a/b", json!({ "x": 1 }));
+}
+
+#[test]
+fn a_node_with_a_full_disk_goes_on_relaying_for_two_that_are_apart() {
+    let Some(mut lab) = Lab::built(Layout::of(3)) else { return };
+    let fleet = Fleet::found_in(&lab);
+    fleet[0].set("a/large", json!({ "x": "y".repeat(FILE_BYTES as usize) }));
+    fleet.converged();
+    limit(&fleet[2], Resource::Fsize, Some(FILE_BYTES));
+    fleet[2].try_set("a/b", json!({ "x": 0 })).unwrap_err();
+    lab.trouble(Trouble::Apart(0, 1));
+
+    fleet[0].set("a/b", json!({ "x": 1 }));
+
+    until("it arrives", LATER, || fleet[1].fields("a/b"), |fields| fields["x"] == 1);
+    limit(&fleet[2], Resource::Fsize, None);
+    fleet.converged();
 }
 
 /// The seed had once admitted the joiner by the time that the joiner's disk was full, so the others

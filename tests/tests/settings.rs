@@ -88,16 +88,23 @@ fn a_document_is_changed_in_an_editor_and_what_others_write_meanwhile_stays() {
 fn a_shell_is_offered_paths_fields_and_nodes() {
     let node = founder();
     node.set("shop/web", json!({"port": 80}));
-    let offered = |words: &[&str]| {
+    let offered_to = |shell: &str, words: &[&str]| {
         let mut command = node.cli_command(&[]);
-        command.env("PEERAGE_SOCKET", node.socket()).env("COMPLETE", "bash");
+        command.env("PEERAGE_SOCKET", node.socket()).env("COMPLETE", shell);
         command.env("_CLAP_COMPLETE_INDEX", (words.len() - 1).to_string()).env("_CLAP_IFS", "\n");
         // The shell gives the words alone.
         let mut asking = Command::new(command.get_program());
         asking.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
         Ran::run(asking.arg("--").args(words), "").exits(0).stdout
     };
-    assert!(offered(&["peerage", "settings", "get", "sh"]).contains("shop/web"));
+    for shell in ["bash", "zsh", "fish"] {
+        assert!(
+            offered_to(shell, &["peerage", "settings", "get", "sh"]).contains("shop/web"),
+            "{shell}"
+        );
+    }
+    let offered = |words: &[&str]| offered_to("bash", words);
+    assert!(node.cli(&["settings", "set", "--help"]).exits(0).stdout.contains("storage/ID"));
     assert!(offered(&["peerage", "settings", "get", "sto"]).contains("storage/"));
     assert!(offered(&["peerage", "settings", "get", "shop/web", ""]).contains("port"));
     let offered_fields = offered(&["peerage", "settings", "set", "storage/x1", "type=nfs", "exp"]);
@@ -407,6 +414,63 @@ fn what_one_side_removes_and_the_other_refers_to_is_shown_as_a_fault_everywhere(
     }
     fleet[2].cli(&["settings", "set", "network/office", "type=simple", "--wait", "all"]).exits(0);
     assert!(fleet[1].cli(&["settings", "get", "network/lan", "--json"]).json()["faults"].is_null());
+}
+
+/// The merged document had the type of one side and the fields of both, and went to programs so.
+#[test]
+fn of_two_documents_that_do_not_fit_together_the_later_is_in_force_everywhere() {
+    let mut fleet = Fleet::found(3);
+    let nfs = json!({"type": "nfs", "server": "nas", "export": "/srv", "path": "/mnt/nfs"});
+    let dir = json!({"type": "dir", "path": "/mnt/dir"});
+    apart(
+        &mut fleet,
+        |agent| agent.set("storage/x1", nfs.clone()),
+        |agent| agent.set("storage/x1", dir.clone()),
+    );
+    fleet.converged();
+    for agent in fleet.iter() {
+        let shown = agent.cli(&["settings", "get", "storage/x1", "--json"]).json();
+        assert_eq!(shown["in_force"], dir, "{shown}");
+    }
+}
+
+/// Both remaining nodes are killed after each step: the removal, the first secret after it, and a join.
+#[test]
+fn a_new_key_outlives_kills_at_each_step_and_the_removed_node_has_nothing_in_plain() {
+    let mut fleet = Fleet::found(3);
+    let set = |agent: &Agent, secret| {
+        agent.cli_with(&["settings", "set", "app/db", "key=-", "--secret"], secret).exits(0)
+    };
+    let all_read = |fleet: &Fleet, secret: &str| {
+        for agent in fleet.iter() {
+            let shown = || agent.cli(&["settings", "get", "app/db", "key", "--reveal"]).stdout;
+            until("it opens", LATER, shown, |shown| shown.trim() == secret);
+        }
+    };
+    let crash = |fleet: &mut Fleet| {
+        fleet.kill(&[0, 1]);
+        (0..2).for_each(|n| fleet[n].restart());
+    };
+    set(&fleet[0], "hunter-old");
+    all_read(&fleet, "hunter-old");
+    let removed = fleet.take(2);
+    let export = removed.cli(&["settings", "export"]).exits(0).stdout;
+
+    fleet[0].cli(&["remove", "pve-3"]).exits(0);
+    crash(&mut fleet);
+    set(&fleet[0], "hunter-new");
+    crash(&mut fleet);
+    let newcomer = Agent::start("pve-4");
+    newcomer.join(&fleet[1].invite(json!({}))).expect("it joins");
+    crash(&mut fleet);
+    fleet.push(newcomer);
+
+    all_read(&fleet, "hunter-new");
+    assert_eq!(fleet[1].cli(&["settings", "secrets", "--json"]).exits(0).json(), json!([]));
+    assert!(export.contains("app/db") && !export.contains("hunter-"), "{export}");
+    let search =
+        |text| Ran::run(Command::new("grep").args(["-rqs", text]).arg(removed.data()), "").code;
+    assert!(search("app/db") == 0 && search("hunter-") != 0);
 }
 
 /// Each of three nodes writes one field again and again, while they cannot reach each other.

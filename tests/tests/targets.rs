@@ -186,7 +186,9 @@ fn every_node_sends_its_metrics_to_each_kind_of_server_and_says_which_is_away() 
 }
 
 fn smtp(server: &Server, mode: &str) -> Value {
-    json!({"type": "smtp", "server": "localhost", "port": server.port, "mode": mode, "mailto": ["ops@example.org"]})
+    // The server refuses the first address, which once kept the mail from the second.
+    let to = ["gone@example.org", "ops@example.org"];
+    json!({"type": "smtp", "server": "localhost", "port": server.port, "mode": mode, "mailto": to})
 }
 
 fn webhook(server: &Server, scheme: &str) -> Value {

@@ -241,14 +241,6 @@ fn check_by_own_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> An
     Ok(())
 }
 
-/// What is wrong with a stored document by the schema of users' own, in words.
-pub(super) fn by_own_schema(replica: &Replica, path: &Path, document: &Document) -> Vec<String> {
-    let holder = |above: &str| replica.document(&above.parse().ok()?)?.value(settings::SCHEMA);
-    let schema = settings::schemas_above(path.as_str()).find_map(holder);
-    let faults = schema.map(|schema| settings::own_faults(schema, &fields_of(document)));
-    faults.unwrap_or_default().iter().map(Fault::to_string).collect()
-}
-
 /// The names that are of no node, and that the document did not have before.
 fn strangers(path: &Path, before: &settings::Fields, now: &settings::Fields) -> Vec<Fault> {
     let known: BTreeSet<String> =
@@ -287,7 +279,11 @@ fn as_meant(path: &Path, mut edit: Edit, roster: &Roster) -> Edit {
 /// What is wrong with a document that is stored, in words.
 pub(super) fn faults(path: &str, fields: &Fields) -> Vec<String> {
     let fields = fields.iter().map(|(name, value)| (name.as_str(), value)).collect();
-    settings::faults(path, &fields).iter().map(Fault::to_string).collect()
+    let told = |fault: &Fault| match fault.may_be_newer() {
+        true => format!("{fault} (it is kept: a newer version may know it)"),
+        false => fault.to_string(),
+    };
+    settings::faults(path, &fields).iter().map(told).collect()
 }
 
 fn fields_of(document: &Document) -> settings::Fields<'_> {

@@ -353,7 +353,7 @@ impl Serve<ListLag> for Agent {
     }
 }
 
-fn lag(node: &Node) -> Vec<Lag> {
+pub(super) fn lag(node: &Node) -> Vec<Lag> {
     let (Some(view), Some(membership)) = (View::now(node), node.membership()) else {
         return Vec::new();
     };

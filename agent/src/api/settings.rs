@@ -26,10 +26,10 @@ use tokio::time::Instant;
 
 use super::failure::{bad_name, member, not_transacted, not_written};
 use super::fitting::{self, Manner, Returns};
+use super::members::lag;
 use super::{Agent, Answer, Due, List, Serve, admit, secrets};
 use crate::host::clock::rfc3339;
 use crate::membership::{Members, stalled};
-use crate::mesh::Mesh;
 use crate::node::Node;
 use crate::replica::{Acknowledged, Edits, Views};
 
@@ -158,7 +158,9 @@ pub(super) fn shown(
         let (stamp, in_force) =
             (document.stamp()?.to_string(), settings::in_force(&path, document));
         let mut wrong = fitting::dangling(replica, &path, document);
-        wrong.extend(fitting::by_own_schema(replica, &path, document));
+        wrong.extend(
+            settings::by_own_schema(replica, &path, document).iter().map(ToString::to_string),
+        );
         let also = (tried(document, &roster), wrong);
         Some((stamp, document.tag(), says(document), in_force, also))
     });
@@ -495,7 +497,7 @@ pub(super) async fn transact(
     let reached = match &receipts {
         // A write that changes nothing is on all nodes already.
         Some(receipts) if receipts.is_empty() => everywhere(&membership.roster(), wait),
-        Some(receipts) => reached(&membership.members, node.mesh(), wait, deadline, receipts).await,
+        Some(receipts) => reached(&membership.members, node, wait, deadline, receipts).await,
         None => here_alone(&membership.roster(), wait),
     };
     Ok((written, reached))
@@ -561,7 +563,7 @@ pub(super) fn here_alone(roster: &Roster, wait: Wait) -> WaitOutcome {
 /// Waits until a write is on as many nodes as asked for, or until the deadline.
 async fn reached(
     members: &Members,
-    mesh: &Mesh,
+    node: &Node,
     wait: Wait,
     deadline: Instant,
     receipts: &crate::replica::receipts::Expected,
@@ -577,9 +579,13 @@ async fn reached(
     let reached = count(&nodes);
     let absent = roster.current().filter(|m| m.id != me && !nodes.contains(&m.id));
     let absent: Vec<_> = absent.collect();
+    let lag = if reached < needed { lag(node) } else { Vec::new() };
     let reason = |member: &&Member| {
-        let why = stalled(&mesh.peer(member.id)?)?;
-        Some(format!("{} is {why}", member.name))
+        if let Some(why) = node.mesh().peer(member.id).as_ref().and_then(stalled) {
+            return Some(format!("{} is {why}", member.name));
+        }
+        let why = lag.iter().find(|one| one.name == member.name)?.message.as_ref()?;
+        Some(format!("{} says: {why}", member.name))
     };
     WaitOutcome {
         wanted: wait,

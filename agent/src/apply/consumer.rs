@@ -120,8 +120,8 @@ impl Consumer {
             Some(why) => Err(why.as_str().into()),
             None => Kind::of(&path, fields),
         };
-        // The host keys of all members come within moments, each as a change of its own.
-        let gathers = matches!(kind, Ok(Kind::Hook(_) | Kind::Section(Followed::KnownHosts)));
+        // These run commands, which a burst of changes must not run many times.
+        let gathers = matches!(kind, Ok(Kind::Hook(_) | Kind::Template(_) | Kind::Section(_)));
         let seconds =
             |name: &str| fields.get(name).and_then(Value::as_u64).map(Duration::from_secs);
         let quiet = seconds("wait").unwrap_or(Duration::from_secs(gathers.into()));
@@ -223,7 +223,7 @@ impl Consumer {
                     self.stand(Standing::Failed(why.into()), ground);
                     // What changes meanwhile may mend it.
                     match timeout(AGAIN.wait(failures).min(period), self.rung.notified()).await {
-                        Ok(()) => failures = 1,
+                        Ok(()) => failures = 0,
                         Err(_) => failures += 1,
                     }
                 }

@@ -1,8 +1,8 @@
 //! The consumers of this node: the hooks, templates, storages and targets of metrics that are for it, and the
 //! sections that its host follows by itself.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path as File;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,6 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::consumer::{Consumer, HOOKS, TEMPLATES};
 use super::courier::Courier;
+use super::credentials::Units;
 use super::due::{Due, read};
 use super::ground::Ground;
 use super::mirror::Mirror;
@@ -60,6 +61,8 @@ pub struct ConsumerCounts {
 pub(super) struct Consumers {
     records: Records,
     mirror: Option<Mirror>,
+    /// The units that get secrets from this node.
+    pub(super) units: Units,
     running: Arc<Mutex<BTreeMap<Path, Running>>>,
 }
 
@@ -83,7 +86,7 @@ impl Consumers {
     /// The consumers of a node, which keeps in a folder what they have taken.
     pub(super) fn new(folder: &File, mirror: Option<Mirror>) -> Self {
         let records = Records::new(folder.to_owned());
-        Self { records, mirror, running: Arc::default() }
+        Self { records, mirror, units: Units::default(), running: Arc::default() }
     }
 
     /// Those that are given a document, or are described by it.
@@ -96,7 +99,8 @@ impl Consumers {
 
     /// How many there are.
     pub(super) fn counts(&self) -> ConsumerCounts {
-        let mut counts = ConsumerCounts::default();
+        let mut counts =
+            ConsumerCounts { failed: self.units.awaited().len(), ..ConsumerCounts::default() };
         for running in self.running().values() {
             *match running.consumer.stands() {
                 Standing::Off(_) => continue,
@@ -132,7 +136,7 @@ impl Consumers {
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         look.reset();
         let mut seen = views.borrow_and_update().clone();
-        let mut failing = Vec::new();
+        let (mut failing, mut units) = (BTreeSet::new(), self.units.changes());
         let mut due = Due { all: true, ..Due::default() };
         loop {
             let touches =
@@ -164,6 +168,7 @@ impl Consumers {
                     }
                 }
                 () = ground.changed.notified() => {}
+                _ = units.changed() => {}
                 _ = look.tick() => due.all = true,
             }
             if due.is_empty() {
@@ -216,17 +221,16 @@ impl Consumers {
     }
 
     /// Tells which consumers fail, and each that did not fail `before` as an event. Answers with all that fail.
-    fn tell_failures(&self, node: &Node, before: &[String]) -> Vec<String> {
+    fn tell_failures(&self, node: &Node, before: &BTreeSet<String>) -> BTreeSet<String> {
         let running = self.running();
         let failing =
             running.iter().filter(|(_, one)| matches!(one.consumer.stands(), Standing::Failed(_)));
-        let failing: Vec<String> = failing.map(|(path, _)| path.to_string()).collect();
-        let state = trouble(&failing);
-        node.notices().set(NoticeKind::Consumers, state.map(|(what, hint)| State::new(what, hint)));
-        let new = Vec::from_iter(
-            failing.iter().filter(|path| before.binary_search(path).is_err()).cloned(),
+        let failing = BTreeSet::from_iter(
+            failing.map(|(path, _)| path.to_string()).chain(self.units.awaited()),
         );
-        if let Some((what, hint)) = trouble(&new).filter(|_| !before.is_empty()) {
+        let state = trouble(&failing).map(|(what, hint)| State::new(what, hint));
+        node.notices().set(NoticeKind::Consumers, state);
+        if let Some((what, hint)) = trouble(&(&failing - before)).filter(|_| !before.is_empty()) {
             node.notices().spreads(NoticeKind::Consumers, format!("{what}; {hint}"));
         }
         failing
@@ -238,9 +242,9 @@ impl Consumers {
 }
 
 /// What a person should know and do, if any consumer fails.
-fn trouble(failing: &[String]) -> Option<(String, String)> {
+fn trouble(failing: &BTreeSet<String>) -> Option<(String, String)> {
     let first = failing.first()?;
-    let named = failing[..failing.len().min(NAMED_MAX)].join(", ");
+    let named = Vec::from_iter(failing.iter().take(NAMED_MAX).cloned()).join(", ");
     let more = match failing.len().saturating_sub(NAMED_MAX) {
         0 => String::new(),
         more => format!(" and {more} more"),

@@ -78,7 +78,9 @@ impl Courier {
                 let mail = compose(&mail, letters)?.formatted();
                 let input = String::from_utf8_lossy(&mail).replace("\r\n", "\n");
                 let command = SENDMAIL.to_owned();
-                self.hands.ask(&Request::Run { command, input, has_secrets: false }).await?;
+                self.hands
+                    .ask(&Request::Run { command, input, has_secrets: false, loads: None })
+                    .await?;
             }
         }
         sent.extend(letters.iter().map(|letter| letter.notification.id));

@@ -1,6 +1,7 @@
 //! Secrets for the units of this host. A unit says `LoadCredential=NAME:SOCKET`, and systemd asks on this socket
 //! before it starts the unit (systemd.exec(5)). So the secret lies in no file that stays.
 
+use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -8,12 +9,14 @@ use std::path::{Path as File, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_proto::replica::{Path, Replica};
+use peerage_proto::api::effects::Use;
+use peerage_proto::replica::{Path, Replica, Stamp};
 use peerage_proto::settings::for_node;
 use rustix::net::{SocketAddrUnix, getpeername};
 use serde_json::Value;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -30,15 +33,69 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How long the agent waits where it cannot take a connection.
 const REST: Duration = Duration::from_secs(1);
 
+/// Of how many units the agent remembers what they got. Transient units have ever new names.
+const UNITS_MAX: usize = 1024;
+
+/// The units that asked since the agent started: the stamp of the secret that each got, or why it waits. Cheap to
+/// clone; clones share them.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Units(watch::Sender<BTreeMap<Asked, Result<Stamp, String>>>);
+
+impl Units {
+    /// The units that asked for a document, which has this stamp now.
+    pub(super) fn uses(&self, path: &Path, stamp: Option<Stamp>) -> Vec<Use> {
+        let used = |(asked, got): (&Asked, &Result<Stamp, String>)| Use {
+            by: "systemd".to_owned(),
+            at: asked.unit.clone(),
+            stamp: got.as_ref().ok().map(Stamp::to_string),
+            why: match got {
+                Ok(got) if Some(*got) == stamp => None,
+                Ok(_) => Some("the unit keeps what it got until it is started again".to_owned()),
+                Err(why) => Some(format!("the unit waits: {why}")),
+            },
+        };
+        self.0
+            .borrow()
+            .iter()
+            .filter(|(asked, _)| asked.path() == path.as_str())
+            .map(used)
+            .collect()
+    }
+
+    /// The paths of the secrets for which units wait.
+    pub(super) fn awaited(&self) -> Vec<String> {
+        self.0
+            .borrow()
+            .iter()
+            .filter(|(_, got)| got.is_err())
+            .map(|(asked, _)| asked.path())
+            .collect()
+    }
+
+    /// Tells when any of this changes.
+    pub(super) fn changes(&self) -> watch::Receiver<impl Send + Sync + use<>> {
+        self.0.subscribe()
+    }
+
+    fn note(&self, asked: &Asked, got: Result<Stamp, String>) {
+        self.0.send_modify(|units| {
+            if units.len() >= UNITS_MAX {
+                units.retain(|_, got| got.is_err());
+            }
+            units.insert(asked.clone(), got);
+        });
+    }
+}
+
 /// What systemd asks for.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Asked {
     unit: String,
     name: String,
 }
 
 /// Answers systemd on this socket for as long as the agent runs.
-pub(super) async fn serve(socket: PathBuf, node: Arc<Node>) {
+pub(super) async fn serve(socket: PathBuf, node: Arc<Node>, units: Units) {
     let listener = loop {
         match bind(&socket) {
             Ok(listener) => break listener,
@@ -50,7 +107,7 @@ pub(super) async fn serve(socket: PathBuf, node: Arc<Node>) {
     };
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(answer(stream, node.clone()))),
+            Ok((stream, _)) => drop(tokio::spawn(answer(stream, node.clone(), units.clone()))),
             Err(_) => sleep(REST).await,
         }
     }
@@ -68,7 +125,7 @@ fn bind(socket: &File) -> io::Result<UnixListener> {
 
 /// Gives a unit its secret as soon as this node has it. systemd takes no answer for an empty secret, so until then
 /// the unit waits, and fails to start after its own bound.
-async fn answer(mut stream: UnixStream, node: Arc<Node>) {
+async fn answer(mut stream: UnixStream, node: Arc<Node>, units: Units) {
     let own = rustix::process::geteuid().as_raw();
     let is_root = stream.peer_cred().is_ok_and(|peer| [0, own].contains(&peer.uid()));
     let Some(asked) = Asked::of(&stream).filter(|_| is_root) else {
@@ -79,7 +136,8 @@ async fn answer(mut stream: UnixStream, node: Arc<Node>) {
     let mut told = None;
     loop {
         match asked.look_up(&node).await {
-            Ok(secret) => {
+            Ok((secret, stamp)) => {
+                units.note(&asked, Ok(stamp));
                 info!("{unit} gets {CREDENTIALS}{name}");
                 let _ = stream.write_all(secret.as_bytes()).await;
                 return;
@@ -87,13 +145,14 @@ async fn answer(mut stream: UnixStream, node: Arc<Node>) {
             Err(why) if told.as_ref() == Some(&why) => {}
             Err(why) => {
                 warn!("{unit} waits for {CREDENTIALS}{name}: {why}");
+                units.note(&asked, Err(why.clone()));
                 told = Some(why);
             }
         }
         sleep(LOOK_EVERY).await;
         // systemd says at once that it will say nothing, so only what it can read tells whether it is there.
         if stream.ready(Interest::WRITABLE).await.is_ok_and(|ready| ready.is_write_closed()) {
-            return;
+            return units.0.send_modify(|units| drop(units.remove(&asked)));
         }
     }
 }
@@ -113,11 +172,14 @@ impl Asked {
         is_whole.then(|| Self { unit: unit.to_owned(), name: name.to_owned() })
     }
 
-    /// The secret, or why the unit does not get it now.
-    async fn look_up(&self, node: &Node) -> Result<String, String> {
+    fn path(&self) -> String {
+        format!("{CREDENTIALS}{}", self.name)
+    }
+
+    /// The secret with the stamp of its document, or why the unit does not get it now.
+    async fn look_up(&self, node: &Node) -> Result<(String, Stamp), String> {
         let membership = node.membership().ok_or("this node is in no Data Center")?;
-        let path = Path::setting(&format!("{CREDENTIALS}{}", self.name));
-        let path = path.map_err(|error| error.to_string())?;
+        let path = Path::setting(&self.path()).map_err(|error| error.to_string())?;
         let (roster, me, unit) = (membership.roster(), membership.me, self.unit.clone());
         let look = move |replica: &Replica| {
             let document = replica.document(&path).filter(|document| document.exists());
@@ -128,10 +190,10 @@ impl Asked {
             if units.is_some_and(|units| !units.iter().any(|named| named.as_str() == Some(&unit))) {
                 return Err("it is for other units".to_owned());
             }
-            let sheet = Sheet::of(replica, &path, &roster, true)?;
-            let fields = sheet.map(|sheet| sheet.whole.unwrap_or(sheet.open)).unwrap_or_default();
+            let sheet = Sheet::of(replica, &path, &roster, true)?.ok_or("it has no value")?;
+            let fields = sheet.whole.unwrap_or(sheet.open);
             let value = fields.get("value").and_then(Value::as_str);
-            Ok(value.ok_or("it has no value")?.to_owned())
+            Ok((value.ok_or("it has no value")?.to_owned(), sheet.stamp))
         };
         read(&membership, look).await.ok_or("the agent stops")?
     }

@@ -80,9 +80,14 @@ impl Hook {
                 };
                 mirror.reach(&part.iter().filter_map(stamp).collect()).await;
             }
+            // A run that fails may have taken a new document all the same: then it must hear of its removal.
+            if part.iter().any(|path| !told.tags.contains_key(path)) {
+                told.tags.extend(part.iter().map(|path| (path.clone(), String::new())));
+                ground.records.keep(me, &told).await;
+            }
             let input: String = part.iter().map(|path| format!("{path}\n")).collect();
             let (command, has_secrets) = (self.run.clone(), false);
-            ground.hands.ask(&Request::Run { command, input, has_secrets }).await?;
+            ground.hands.ask(&Request::Run { command, input, has_secrets, loads: None }).await?;
             for path in part {
                 match there.get(path) {
                     Some((tag, _)) => drop(told.tags.insert(path.clone(), tag.clone())),

@@ -102,7 +102,7 @@ impl Programs {
             tokio::spawn(mirror.keep(node.clone(), rights.clone()));
         }
         if let Some(socket) = self.credentials.clone() {
-            tokio::spawn(credentials::serve(socket, node.clone()));
+            tokio::spawn(credentials::serve(socket, node.clone(), self.consumers.units.clone()));
         }
         tokio::spawn(self.clone().follow(node.clone(), meter, dispatches));
     }
@@ -194,6 +194,7 @@ impl Programs {
             .into_iter()
             .chain(given.filter(|one| exists || one.why.is_some()))
             .chain(notified)
+            .chain(self.consumers.units.uses(path, stamp))
             .collect()
     }
 

@@ -73,7 +73,12 @@ pub(super) async fn give(
             if !is_known {
                 ground.records.keep(me, &digest).await;
             }
-            Ok(Standing::Done(latest))
+            match documents.iter().find(|(_, fields)| fields.is_empty()) {
+                Some((unfit, _)) => {
+                    Err(format!("{unfit} does not fit its section, and is left out"))
+                }
+                None => Ok(Standing::Done(latest)),
+            }
         }
         Err(why) => {
             // A command that failed is to be run again, though the files may be right by now.

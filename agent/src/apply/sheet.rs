@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use peerage_proto::replica::{Field, Path, Replica, Stamp};
 use peerage_proto::roster::Roster;
 use peerage_proto::sealing::is_sealed;
-use peerage_proto::settings::for_programs;
+use peerage_proto::settings::{by_own_schema, for_programs};
 use serde_json::Value;
 
 /// The fields of a document.
@@ -41,6 +41,11 @@ impl Sheet {
         if whole.is_empty() {
             return Err(
                 "it does not fit its section, and no earlier state that does is known".into()
+            );
+        }
+        if !by_own_schema(replica, path, document).is_empty() {
+            return Err(
+                "it does not fit the schema above it: `peerage settings get` tells why".into()
             );
         }
         let mut open = whole.clone();

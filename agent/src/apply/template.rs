@@ -111,8 +111,8 @@ impl Template {
         let is_changed = written?;
         // What was taken last is not known where something was cut off, perhaps before the reload.
         if let Some(reload) = said.reload.as_ref().filter(|_| is_changed || last.is_none()) {
-            let (command, input) = (reload.clone(), String::new());
-            ground.hands.ask(&Request::Run { command, input, has_secrets }).await?;
+            let (command, input, loads) = (reload.clone(), String::new(), Some(said.file.clone()));
+            ground.hands.ask(&Request::Run { command, input, has_secrets, loads }).await?;
         }
         ground.records.keep(me, &digest).await;
         Ok(latest)

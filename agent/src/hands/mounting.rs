@@ -28,6 +28,9 @@ const UNITS: &str = "/etc/systemd/system";
 /// Where passwords lie, and what each storage was mounted with.
 const STATE: &str = "/etc/peerage/storage";
 
+/// The ending of a file there which says that root made the folder of a mount, so that it stays.
+const KEEP: &str = "keep";
+
 /// What root allows of storages.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -95,6 +98,7 @@ async fn mount(id: &str, path: &str, unit: &MountUnit, creates: bool) -> Result<
     // The unit comes first: by it a password is found again when the storage is gone.
     let is_new = write(file, Some(unit.text.clone()), 0o644).await?;
     write(state(path, "credentials"), unit.credentials.clone(), 0o600).await?;
+    write(state(path, KEEP), (!creates).then(String::new), 0o600).await?;
     let is_known = !is_new
         && property(name, "NeedDaemonReload").await? == "no"
         && property(name, "UnitFileState").await? == "enabled";
@@ -158,14 +162,18 @@ impl Mounted {
         }
         stopped?;
         // A folder that is gone, or that somebody has filled, is left as it is.
-        let _ = on_disk(path, |path| {
+        let keep = state(path, KEEP);
+        let _ = on_disk(path, move |path| {
             set_immutable(&unmounted(path, false)?, false);
-            fs::remove_dir(path)
+            if keep.exists() { Ok(()) } else { fs::remove_dir(path) }
         })
         .await;
-        for file in
-            [state(path, "credentials"), state(path, "mounted"), Path::new(UNITS).join(unit)]
-        {
+        for file in [
+            state(path, "credentials"),
+            state(path, "mounted"),
+            state(path, KEEP),
+            Path::new(UNITS).join(unit),
+        ] {
             on_disk(file, remove).await?;
         }
         // This fails unless the unit had failed.

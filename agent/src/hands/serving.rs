@@ -63,13 +63,14 @@ pub fn serve(options: Options) -> anyhow::Result<()> {
         let work = Arc::new(Work { file: options.file, turns: Mutex::default() });
         let mut under_way = JoinSet::new();
         loop {
-            while under_way.try_join_next().is_some() {}
             if under_way.len() >= AT_ONCE {
                 under_way.join_next().await;
                 continue;
             }
             let next = timeout(idle.unwrap_or(Duration::MAX), listener.accept());
-            match next.await {
+            let next = next.await;
+            while under_way.try_join_next().is_some() {}
+            match next {
                 Ok(Ok((stream, _))) => drop(under_way.spawn(work.clone().answer(stream))),
                 Ok(Err(error)) => {
                     warn!("no request can be taken: {error}");
@@ -128,12 +129,10 @@ impl Work {
     async fn answer(self: Arc<Self>, mut stream: UnixStream) {
         let outcome = match read(&mut stream).await {
             Ok(request) => self.carry_out(request, &stream).await,
-            Err(why) => {
-                warn!("refused: {why}");
-                Err(why)
-            }
+            Err(why) => Err(why),
         };
-        let answer = outcome.unwrap_or_else(Answer::Failed);
+        let answer =
+            outcome.inspect_err(|why| warn!("not done: {why}")).unwrap_or_else(Answer::Failed);
         let mut line = serde_json::to_vec(&answer).unwrap_or_default();
         line.push(b'\n');
         // An agent that was restarted meanwhile asks again.
@@ -145,9 +144,13 @@ impl Work {
         let allowed = spawn_blocking(move || Allowed::read(&file)).await;
         let allowed = allowed.map_err(|error| error.to_string())??;
         let changed = match request {
-            Request::Run { command, input, has_secrets } => {
+            Request::Run { command, input, has_secrets, loads } => {
                 let listed = allowed.command(&command)?;
                 let _turn = self.turn(format!("command {command}")).await;
+                let _folder = match loads {
+                    Some(file) => Some(self.folder_turn(&allowed.folder(&file, false)?.path).await),
+                    None => None,
+                };
                 if has_hung_up(stream) {
                     return Err(format!("{command}: the agent that asked is gone"));
                 }
@@ -159,7 +162,7 @@ impl Work {
                 let (draft, _turn) = self.draft(&allowed, file).await?;
                 on_disk(&draft, Draft::differs).await?
             }
-            Request::Write(file) => self.write(&allowed, file).await?,
+            Request::Write(file) => self.write(&allowed, file, stream).await?,
             Request::Follow { section, texts, is_known } => {
                 let Some(follow) = allowed.section(&section).cloned() else {
                     return Ok(Answer::Off);
@@ -205,7 +208,12 @@ impl Work {
     }
 
     /// Makes a file say something, if the command that judges it agrees. Answers with whether it was another one.
-    async fn write(&self, allowed: &Allowed, file: NewFile) -> Result<bool, String> {
+    async fn write(
+        &self,
+        allowed: &Allowed,
+        file: NewFile,
+        stream: &UnixStream,
+    ) -> Result<bool, String> {
         let check = file.check.clone();
         let check = check
             .as_ref()
@@ -215,6 +223,9 @@ impl Work {
         let (draft, _turn) = self.draft(allowed, file).await?;
         // A process that was killed may have left a new file in its place that was not judged yet.
         on_disk(&draft, Draft::bring_back).await?;
+        if has_hung_up(stream) {
+            return Err(format!("{}: the agent that asked is gone", draft.path().display()));
+        }
         if !on_disk(&draft, Draft::differs).await? {
             return Ok(false);
         }
@@ -267,11 +278,15 @@ impl Work {
                 file.mode
             ));
         }
-        let turn = self.turn(format!("folder {}", folder.display())).await;
+        let turn = self.folder_turn(&folder).await;
         let path = file.path.clone();
         let draft = spawn_blocking(move || Draft::new(&folder, file)).await;
         let draft = draft.map_err(|error| error.to_string())?;
         Ok((Arc::new(draft.map_err(|error| format!("{}: {error}", path.display()))?), turn))
+    }
+
+    async fn folder_turn(&self, folder: &Path) -> Turn {
+        self.turn(format!("folder {}", folder.display())).await
     }
 
     async fn storage_turn(&self, path: &str, stream: &UnixStream) -> Result<Turn, String> {

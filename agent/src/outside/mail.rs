@@ -12,11 +12,13 @@ use lettre::message::Mailbox;
 use lettre::message::header::ContentType;
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
 use lettre::transport::smtp::client::{AsyncSmtpConnection, AsyncTokioStream, TlsParameters};
-use lettre::transport::smtp::extension::ClientId;
+use lettre::transport::smtp::extension::{ClientId, MailBodyParameter, MailParameter};
+use lettre::transport::smtp::{self, commands};
 use peerage_proto::notify::{Letter, Mail, Security, Smtp};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf, Take};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::Outside;
 use crate::host::config::host_name;
@@ -74,7 +76,7 @@ impl Outside {
                 let credentials = Credentials::new(user, to.password.clone().unwrap_or_default());
                 connection.auth(DEFAULT_MECHANISMS, &credentials).await?;
             }
-            connection.send(mail.envelope(), &mail.formatted()).await?;
+            hand_over(&mut connection, mail).await?;
             let _ = timeout(GOODBYE_MAX, connection.quit()).await;
             Ok(())
         };
@@ -83,6 +85,38 @@ impl Outside {
             format!("the mail server did not take the mail: {words:.300}")
         })
     }
+}
+
+/// Sends a mail to all recipients that the server takes: one address that does not exist any more must not keep it
+/// from the others.
+async fn hand_over(
+    connection: &mut AsyncSmtpConnection,
+    mail: &Message,
+) -> Result<(), smtp::Error> {
+    let (envelope, text) = (mail.envelope(), mail.formatted());
+    // Only addresses can be other than ASCII (RFC 6531): all else is encoded.
+    let options = match text.is_ascii() {
+        true => Vec::new(),
+        false => {
+            vec![MailParameter::SmtpUtfEight, MailParameter::Body(MailBodyParameter::EightBitMime)]
+        }
+    };
+    connection.command(commands::Mail::new(envelope.from().cloned(), options)).await?;
+    let mut left = envelope.to().len();
+    for to in envelope.to() {
+        match connection.command(commands::Rcpt::new(to.clone(), Vec::new())).await {
+            Err(error) if error.is_permanent() && left > 1 => {
+                warn!(
+                    "the mail server takes no mail for {to}: {:.300}",
+                    error.to_string().replace(char::is_control, " ")
+                );
+                left -= 1;
+            }
+            answer => drop(answer?),
+        }
+    }
+    connection.command(commands::Data).await?;
+    connection.message(&text).await.map(drop)
 }
 
 /// A connection that ends after [`READ_BYTES_MAX`]. lettre reads a line to its end before it looks at its length.

@@ -163,3 +163,44 @@ async fn who_signed_in_by_a_link_of_the_host_stays_signed_in_when_the_node_leave
     assert!(former.contains("You were signed out") && !former.contains("notice bad"), "{former}");
     assert!(former.contains("name=\"link\"") && !former.contains("name=\"password\""), "{former}");
 }
+
+#[tokio::test]
+async fn settings_are_imported_taken_back_and_checked_on_pages() {
+    let agent = Agent::founder().await;
+    let here = agent.signed_in().await;
+    let port = async || agent.do_it("settings get app/web port").await.out;
+    agent.do_it("settings set app/web port=80").await;
+    let then = agent.node.now().wall_ms;
+    while agent.node.now().wall_ms == then {
+        tokio::task::yield_now().await;
+    }
+    let wrong = agent.post("/import", &here, "text=time:+{zoen:+UTC}").await;
+    assert!(wrong.status == 400 && wrong.body.contains("did you mean zone?"), "{wrong:?}");
+
+    let back = format!("at={}", peerage_proto::api::Since::At(then));
+    for (page, form, from, to) in
+        [("/import", "text=app/web:+{port:+81}", 80, 81), ("/earlier", &back, 81, 80)]
+    {
+        let shown = agent.post(page, &here, form).await.body;
+        assert!(
+            shown.contains(&format!("{from}</del>")) && shown.contains(&format!("{to}</ins>")),
+            "{shown}"
+        );
+        assert_eq!(port().await, format!("{from}\n"), "a preview writes nothing");
+        agent.post(page, &here, &format!("{form}&seen=true")).await;
+        assert_eq!(port().await, format!("{to}\n"));
+    }
+    let checked = agent.post("/checks", &here, "").await.body;
+    assert!(checked.contains("are what their nodes have signed"), "{checked}");
+}
+
+#[tokio::test]
+async fn a_page_shows_secrets_only_when_it_is_asked_to() {
+    let agent = Agent::founder().await;
+    let here = agent.signed_in().await;
+    agent.do_it("settings set app/db key=hunter2 --secret").await;
+    let page = agent.page("/settings/app/db", &here).await.body;
+    assert!(page.contains("/reveal/app/db") && !page.contains("hunter2"), "{page}");
+    assert!(agent.post("/reveal/app/db", &here, "").await.body.contains("hunter2"));
+    assert!(agent.do_it("events").await.out.contains("the secrets of app/db were shown"));
+}

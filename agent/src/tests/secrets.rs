@@ -92,7 +92,7 @@ async fn a_secret_is_sealed_everywhere_and_opened_on_each_member() {
 async fn who_may_read_settings_may_not_see_secrets() {
     let agent = Agent::founder().await;
     agent.do_it("settings set app/web key=hunter2 port=80 --secret").await;
-    agent.do_it("settings set app/web key=hunter3").await;
+    assert!(agent.do_it("settings set app/web key=hunter3").await.err.contains("key is a secret"));
     let sealed = agent.do_it("settings get app/web --json").await.json();
     assert!(sealed["fields"]["key"]["$sealed"].is_string(), "it stays a secret: {sealed}");
     agent.do_it("user add alice").await;
@@ -119,6 +119,8 @@ async fn what_a_removed_node_knew_is_listed_until_it_is_set_anew() {
     let exposed = first.do_it("settings secrets --json").await.json();
     let expected = json!([{"path": "storage/w1", "field": "password", "known_to": ["pve-2"]}]);
     assert_eq!(exposed, expected);
+    let page = first.browse("GET /settings", &[&first.signed_in().await], "").await.body;
+    assert!(page.contains("storage/w1</a> <code>password</code>"), "{page}");
     assert_eq!(set_password(&first, "hunter2").await, "false", "that one is known");
     assert_eq!(set_password(&first, "hunter3").await, "true");
     assert_eq!(first.do_it("settings secrets --json").await.json(), json!([]));

@@ -247,3 +247,25 @@ async fn documents_of_ones_own_are_checked_by_the_schema_above_them() {
     agent.do_it("settings unset custom/printers json_schema").await;
     agent.do_it("settings set custom/printers/new colour=red").await;
 }
+
+#[tokio::test]
+async fn a_section_a_type_and_a_field_of_a_newer_version_pass_through_and_are_shown_so() {
+    let (agent, other) = Agent::pair().await;
+    let newer = [("beams/b1", "colour"), ("storage/x1", "type"), ("time", "smear")];
+    for (path, field) in newer {
+        agent.is_contradicted_by(&other, path, field, json!("novel")).await;
+        agent.do_it(&format!("settings set {path} comment=older")).await;
+    }
+    let third = agent.with_member("pve-3").await;
+    for (path, field) in newer {
+        let shown = third.do_it(&format!("settings get {path} --json")).await.json();
+        assert_eq!(shown["fields"], json!({field: "novel", "comment": "older"}));
+        // An unknown section cannot be told from a free document.
+        assert_eq!(
+            shown["faults"].to_string().contains("a newer version"),
+            path != "beams/b1",
+            "{shown}"
+        );
+        assert!(shown.get("in_force").is_none(), "{shown}");
+    }
+}

@@ -187,6 +187,8 @@ async fn page(
     let words = &view.words().settings;
     let may_not = view.may_not(Verb::modify(Area::Settings).on(Resource::Setting(path)));
     let contested = view.contested(path).await;
+    let can_reveal = document.is_some_and(|document| document.fields.values().any(is_sealed))
+        && view.why_not(Verb::audit(Area::Secrets).on(Resource::Setting(path))).is_none();
     let facts = html! {
         @match document {
             Some(document) => {
@@ -205,6 +207,9 @@ async fn page(
             div.acts {
                 @if document.is_some() {
                     a.btn href={ "/effects/" (url_encoded(path, true)) } { (words.effects) }
+                }
+                @if can_reveal {
+                    form method="post" action={ "/reveal/" (url_encoded(path, true)) } { button.btn { (words.reveal) } }
                 }
                 a.btn href={ "/history/" (url_encoded(path, true)) } { (words.history) }
                 @if document.is_some() && may_not.is_none() {

@@ -7,6 +7,7 @@
 
 mod account;
 mod age;
+mod all_settings;
 mod assets;
 mod backup;
 mod change;
@@ -39,6 +40,7 @@ mod permissions;
 mod qr;
 mod reachability;
 mod receipt;
+mod reveal;
 mod section;
 mod sessions;
 mod settings;
@@ -58,6 +60,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use peerage_proto::api::text::url_encoded;
 
+use self::all_settings::{checks, earlier, import};
 use crate::access::Asking;
 use crate::api::Agent;
 
@@ -109,6 +112,10 @@ fn of_data_center(agent: &Agent) -> Router<Agent> {
         .route("/confirm/{*path}", post(change::confirm).get(first))
         .route("/history/{*path}", get(history::show))
         .route("/effects/{*path}", get(effects::show).post(effects::test))
+        .route("/reveal/{*path}", post(reveal::reveal).get(first))
+        .route(import::PATH, get(import::show).post(import::apply))
+        .route(earlier::PATH, get(earlier::show).post(earlier::go_back))
+        .route(checks::PATH, get(checks::show).post(checks::verify))
         .route(backup::PATH, post(backup::save).get(first))
         .route("/conflicts", get(conflicts::show).post(conflicts::settle))
         .route("/reachability", get(reachability::show))

@@ -13,13 +13,13 @@ use peerage_proto::settings::SECTIONS;
 use serde::Deserialize;
 use tokio::task::yield_now;
 
-use super::backup;
 use super::datacenter::Tab;
 use super::filter::Filter;
 use super::page::field;
 use super::section::said;
 use super::value::in_line;
 use super::view::View;
+use super::{all_settings, backup};
 use crate::api::Due;
 
 /// How many documents are shown at once.
@@ -137,6 +137,7 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
                 }
             }
             (opening(&view))
+            (all_settings::panel(&view))
             (backup::panel(&view))
         }
     };

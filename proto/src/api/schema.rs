@@ -134,3 +134,22 @@ impl FieldInfo {
         }
     }
 }
+
+/// The sections of this version with their types or fields, for the help of a command.
+pub fn sections_help() -> String {
+    let told = |section: &crate::settings::Section| {
+        let (what, names) = match section.types {
+            [] => ("fields", Vec::from_iter(section.fields.iter().map(|rule| rule.name))),
+            types => ("types", Vec::from_iter(types.iter().map(|one| one.name))),
+        };
+        let id = if section.id.is_some() { "/ID" } else { "" };
+        format!(
+            "\n  {}{id}: {}\n          {what}: {}",
+            section.name,
+            section.help.english,
+            names.join(", ")
+        )
+    };
+    let sections: String = crate::settings::SECTIONS.iter().map(told).collect();
+    format!("Sections (`peerage settings schema SECTION` explains their fields):{sections}")
+}

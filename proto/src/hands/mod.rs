@@ -29,6 +29,9 @@ pub enum Request {
         input: String,
         /// Whether it may print secrets.
         has_secrets: bool,
+        /// The file that it makes a program load. Meanwhile no file stands in that folder that is not judged yet.
+        #[serde(default)]
+        loads: Option<PathBuf>,
     },
     /// Make a file say something, as a whole.
     Write(NewFile),

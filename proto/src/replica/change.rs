@@ -798,6 +798,11 @@ mod tests {
         let read = SignedChange::verify(bytes.clone()).unwrap();
         assert_eq!(*read, change);
         assert_eq!(read.bytes(), bytes);
+        assert_eq!(
+            read.size_bytes(),
+            bytes.len(),
+            "or a flood of such fields would count for nothing"
+        );
     }
 
     /// The golden file holds two changes that were signed together, one per line, as hex.

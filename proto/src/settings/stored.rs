@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{Fault, Kind, Section, TYPE, faults, renamed};
+use super::{Fault, Kind, SCHEMA, Section, TYPE, faults, own_faults, renamed, schemas_above};
 use crate::id::NodeId;
-use crate::replica::{Document, Field, Path};
+use crate::replica::{Document, Field, Path, Replica};
 use crate::roster::Roster;
 
 /// A value for readers: with the names that nodes have now.
@@ -28,17 +28,23 @@ pub fn for_readers(path: &Path, field: &Field, value: &Value, roster: &Roster) -
 /// its fields, with those in conflict as one of the writers had them. `None` where the document fits, and
 /// an empty document where no such state does.
 pub fn in_force(path: &Path, document: &Document) -> Option<BTreeMap<Field, Value>> {
-    Section::of(path.as_str())?;
+    let (section, conflicts) = (Section::of(path.as_str())?, document.conflicts());
+    let wrong = |fields: &BTreeMap<Field, Value>| {
+        faults(path.as_str(), &fields.iter().map(|(name, value)| (name.as_str(), value)).collect())
+    };
+    // Where the sides gave it different types, a field of another type is the other side's, not a newer version's.
+    let has_two_types = conflicts.iter().any(|conflict| conflict.field.as_str() == TYPE);
+    let is_foreign = |fault: &Fault| {
+        has_two_types && fault.may_be_newer() && section.rule(&fault.place).is_some()
+    };
     let fits = |fields: &BTreeMap<Field, Value>| {
-        let fields = fields.iter().map(|(name, value)| (name.as_str(), value)).collect();
-        faults(path.as_str(), &fields).iter().all(Fault::may_be_newer)
+        wrong(fields).iter().all(|fault| fault.may_be_newer() && !is_foreign(fault))
     };
     let shown: BTreeMap<Field, Value> =
         document.fields().map(|(field, value, _)| (field.clone(), value.clone())).collect();
     if fits(&shown) {
         return None;
     }
-    let conflicts = document.conflicts();
     let sides =
         conflicts.iter().flat_map(|conflict| conflict.losers.iter().chain([&conflict.winner]));
     let writers: BTreeMap<_, _> =
@@ -53,11 +59,22 @@ pub fn in_force(path: &Path, document: &Document) -> Option<BTreeMap<Field, Valu
                 None => {}
             }
         }
+        for foreign in wrong(&fields).into_iter().filter(is_foreign) {
+            fields.remove(foreign.place.as_str());
+        }
         fields
     };
     let fitting =
         writers.values().rev().map(as_by).find(|fields| !fields.is_empty() && fits(fields));
     Some(fitting.unwrap_or_default())
+}
+
+/// What is wrong with a stored document by the schema that users have stored above it.
+pub fn by_own_schema(replica: &Replica, path: &Path, document: &Document) -> Vec<Fault> {
+    let holder = |above: &str| replica.document(&above.parse().ok()?)?.value(SCHEMA);
+    let fields = || document.fields().map(|(field, value, _)| (field.as_str(), value)).collect();
+    let schema = schemas_above(path.as_str()).find_map(holder);
+    schema.map(|schema| own_faults(schema, &fields())).unwrap_or_default()
 }
 
 /// What programs on a node get of a document: the fields that are in force, secrets as they are sealed. It is

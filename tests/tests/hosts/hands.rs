@@ -30,7 +30,10 @@ fn settings_reach_files_and_units_of_a_host_as_far_as_root_lists_them() {
         format!("root 644\nname={name}/run/reloaded")
     });
     let journal = host.shell("journalctl --no-pager --quiet --output=cat --unit=peerage-hands");
-    assert!(journal.contains("wrote /etc/app/conf"), "{journal}");
+    assert!(
+        journal.contains("allows no file /etc/app/conf") && journal.contains("wrote /etc/app/conf"),
+        "{journal}"
+    );
 
     // Nobody else may ask.
     let asked = host.shell(
@@ -62,10 +65,12 @@ fn systemd_gives_a_unit_its_secret_from_the_settings() {
     };
     assert_eq!(run("app.service").exits(0).stdout, "hunter2");
     assert_ne!(run("other.service").code, 0, "a unit that may not have it does not start");
+    host.shell("peerage settings status credentials/db | grep app.service");
+    host.shell("peerage events | grep 'credentials/db failed'");
 }
 
 #[test]
-fn ssh_and_the_firewall_know_the_members_as_the_example_of_the_package_says() {
+fn ssh_the_firewall_and_trust_follow_as_the_example_of_the_package_says() {
     let Some(kit) = Kit::here() else { return };
     let site = Site::founded(&kit, 2);
     let (host, other) = (&site[0], &site[1]);
@@ -81,6 +86,17 @@ fn ssh_and_the_firewall_know_the_members_as_the_example_of_the_package_says() {
     let sets = || said("nft list table inet filter");
     until("SSH knows the key", LATER, ssh, |known| known.contains(&key));
     until("the firewall knows the address", LATER, sets, |sets| sets.contains(address.trim()));
+
+    let authority = "openssl req -x509 -newkey ed25519 -nodes -keyout /dev/null -subj /CN=corp -out /run/ca.pem";
+    host.shell(&format!(
+        "{authority} && peerage settings set trust/corp certificates=@/run/ca.pem"
+    ));
+    until(
+        "the host trusts it",
+        LATER,
+        || said("openssl verify /run/ca.pem"),
+        |said| said.contains("OK"),
+    );
 
     host.shell("peerage remove pve-2");
     until("SSH forgets it", LATER, ssh, String::is_empty);

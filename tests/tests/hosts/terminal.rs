@@ -29,6 +29,14 @@ fn a_terminal_is_asked_for_the_password_and_does_not_show_it() {
     let shown = dialog.ends_with(0);
     assert!(!shown.contains(password), "{shown}");
     site.all_see_all();
+
+    let mut dialog = Dialog::on(&site[1], "peerage settings set credentials/db value=-");
+    dialog.asks("value: ");
+    dialog.answer("hunter2");
+    assert!(!dialog.ends_with(0).contains("hunter2"));
+    let kept =
+        site[1].cli(&["settings", "get", "credentials/db", "--reveal", "--json"]).exits(0).json();
+    assert_eq!(kept["fields"]["value"], "hunter2");
 }
 
 /// A command on a host's terminal.

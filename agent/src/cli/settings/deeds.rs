@@ -7,7 +7,7 @@ use peerage_proto::api::{ApiError, ErrorCode};
 
 use super::super::table::Table;
 use super::super::text::{change, count, one_line, or_unknown};
-use super::{Client, Console, Outcome, reached};
+use super::{Client, Console, Outcome, lag, reached};
 
 pub(super) async fn list(request: ListDeeds, client: &Client, console: &mut Console) -> Outcome {
     let deeds = console.attend("asking", client.call(&request)).await?;
@@ -48,7 +48,7 @@ pub(super) async fn take_back(
     client: &Client,
     console: &mut Console,
 ) -> Outcome {
-    let taken = console.attend("taking it back", client.call(request)).await?;
+    let taken = lag::attend(client.call(request), client, console).await?;
     if console.wants_json() {
         console.json(&taken)?;
     } else {

@@ -13,9 +13,9 @@ use serde_json::Value;
 use tokio::process::Command;
 
 use super::super::completion::paths;
-use super::forms::from_toml;
 use super::write::told;
-use super::{Client, Console, Outcome, Stop, WaitArgs, reached};
+use super::{Client, Console, Outcome, Stop, WaitArgs, lag, reached};
+use crate::formats::from_toml;
 
 /// What a line begins with that says what was wrong with the last attempt.
 const NOTE: &str = "#! ";
@@ -58,7 +58,9 @@ pub(super) async fn edit(args: EditArgs, client: &Client, console: &mut Console)
             }
         }
         let saved = match fields(&edited) {
-            Ok(wanted) => save(&mut seen, wanted, &wait, client).await,
+            Ok(wanted) => {
+                lag::attend(save(&mut seen, wanted, &wait, client), client, console).await
+            }
             Err(error) => Err(Unsaved { error, merged: None }),
         };
         let Unsaved { error, merged } = match saved {

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use peerage_proto::api::apply::{APPLY_BYTES_MAX, Applied, ApplyDocuments, PlannedChange};
 use peerage_proto::api::settings::{Document, ListDocuments};
-use peerage_proto::api::{ApiError, ErrorCode, composed, text};
+use peerage_proto::api::{ApiError, ErrorCode, composed};
 
 use super::super::source::read_text;
 use super::super::text::{one_line, value};
-use super::forms::Form;
-use super::{Client, Console, Outcome, Stop, WaitArgs, reached};
+use super::{Client, Console, Outcome, Stop, WaitArgs, lag, reached};
+use crate::formats::{Form, of_unnamed};
 
 /// The largest file that is applied: far above all settings of a Data Center.
 const FILE_BYTES_MAX: u64 = 1 << 30;
@@ -74,7 +74,7 @@ pub(super) async fn apply(args: ApplyArgs, client: &Client, console: &mut Consol
     let mut all: Option<Applied> = None;
     for part in chunks {
         let request = request(part);
-        let done = console.attend("applying", client.call(&request)).await;
+        let done = lag::attend(client.call(&request), client, console).await;
         let done = done.map_err(|error| match &all {
             Some(before) => stopped_after(before, error),
             None => error,
@@ -199,20 +199,6 @@ fn read(file: &Path, console: &mut Console) -> Result<Vec<Document>, Stop> {
         documents.extend(read(&file, console)?);
     }
     Ok(documents)
-}
-
-/// The documents of a text whose form no name tells.
-fn of_unnamed(text: &str, name: &str) -> Result<Vec<Document>, ApiError> {
-    let said = text::without_comments(text);
-    let mut marks = said.chars().filter(|c| !c.is_whitespace());
-    // A list of JSON holds objects, and a heading of TOML holds a name.
-    match (marks.next(), marks.next()) {
-        (Some('{'), _) | (Some('['), Some('{' | ']')) => Form::Json.read(text, name),
-        (Some('['), _) => Form::Toml.read(text, name),
-        _ => Form::Yaml
-            .read(text, name)
-            .or_else(|yaml| Form::Toml.read(text, name).map_err(|_| yaml)),
-    }
 }
 
 /// Tell what `apply` would change.

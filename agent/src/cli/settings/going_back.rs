@@ -8,14 +8,14 @@ use peerage_proto::api::{ApiError, ErrorCode};
 
 use super::super::text::{count, one_line};
 use super::deeds::as_before;
-use super::{Client, Console, Outcome, reached};
+use super::{Client, Console, Outcome, lag, reached};
 
 pub(super) async fn go_back(
     request: &RevertSettings,
     client: &Client,
     console: &mut Console,
 ) -> Outcome {
-    let went = console.attend("going back", client.call(request)).await?;
+    let went = lag::attend(client.call(request), client, console).await?;
     if console.wants_json() {
         console.json(&went)?;
     } else {

@@ -5,7 +5,6 @@ mod deeds;
 mod edit;
 mod effects;
 mod files;
-mod forms;
 mod going_back;
 mod lag;
 mod schema;
@@ -14,6 +13,7 @@ mod watch;
 mod write;
 
 use clap::{Args, Subcommand};
+use peerage_proto::api::schema::sections_help;
 use peerage_proto::api::{ApiError, ErrorCode, Span, Wait, WaitOutcome};
 
 use super::{Client, Console, Outcome, Stop};
@@ -26,6 +26,7 @@ pub enum SettingsCommand {
     /// Print a document, or the bare value of one of its fields
     Get(show::GetArgs),
     /// Set fields of a document
+    #[command(after_long_help = sections_help())]
     Set(write::SetArgs),
     /// Change a document in your editor, as TOML, with help beside each field
     ///

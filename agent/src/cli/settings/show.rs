@@ -128,19 +128,28 @@ pub struct GetArgs {
     file: Option<PathBuf>,
 }
 
+/// Fails where secrets were asked for that do not open: their fields, each with the reason.
+fn all_opened<'d>(unopened: impl Iterator<Item = (&'d String, &'d String)>) -> Outcome {
+    let told = Vec::from_iter(
+        unopened.map(|(field, why)| one_line(&format!("{field} does not open: {why}"))),
+    );
+    if told.is_empty() {
+        Ok(())
+    } else {
+        Err(ApiError::new(ErrorCode::Refused, told.join("; ")).into())
+    }
+}
+
 pub(super) async fn get(args: GetArgs, client: &Client, console: &mut Console) -> Outcome {
     let request =
         GetDocument { path: args.path, at: args.at, full: args.full, reveal: args.reveal };
     let document = asked(args.file, client, console)?.call(&request).await?;
     let Some(field) = args.field else {
         if console.wants_json() {
-            return console.json(&document);
+            return console.json(&document).and_then(|()| all_opened(document.unopened.iter()));
         }
         console.table(&fields(&document.fields, document.meta.as_ref()))?;
         warn_of(&document.path, &document.faults, console);
-        for (field, why) in &document.unopened {
-            console.warn(one_line(&format!("{field} does not open: {why}")));
-        }
         for tried in &document.tried {
             let fields = tried.fields.join(", ");
             console.say(format_args!(
@@ -154,7 +163,7 @@ pub(super) async fn get(args: GetArgs, client: &Client, console: &mut Console) -
                 fields => format!("the latest state that fits: {fields}"),
             });
         }
-        return Ok(());
+        return all_opened(document.unopened.iter());
     };
     let Some(found) = document.fields.get(&*composed(&field)) else {
         let message = format!("there is no field {field:?} in {}", document.path);
@@ -162,11 +171,7 @@ pub(super) async fn get(args: GetArgs, client: &Client, console: &mut Console) -
         let hint = format!("it has: {}", fields.join(", "));
         return Err(ApiError::new(ErrorCode::NotFound, message).hint(hint).into());
     };
-    if let Some(why) = document.unopened.get(&*composed(&field)) {
-        return Err(
-            ApiError::new(ErrorCode::Refused, format!("{field} does not open: {why}")).into()
-        );
-    }
+    all_opened(document.unopened.get_key_value(&*composed(&field)).into_iter())?;
     if is_sealed(found) && !console.wants_json() {
         let message = format!("{field} is a secret");
         let hint = format!("`peerage settings get {} {field} --reveal` shows it", document.path);

@@ -10,10 +10,10 @@ use peerage_proto::api::deeds::RevertDeeds;
 use peerage_proto::api::going_back::RevertSettings;
 use peerage_proto::api::schema::ListSections;
 use peerage_proto::api::settings::{
-    RemoveDocument, Revert, SetFields, SettleConflict, WriteOutcome,
+    GetDocument, RemoveDocument, Revert, SetFields, SettleConflict, WriteOutcome,
 };
 use peerage_proto::api::trial::ConfirmTrial;
-use peerage_proto::api::{ApiError, ErrorCode, Operation, Since, Span, Whole, values};
+use peerage_proto::api::{ApiError, ErrorCode, Operation, Since, Span, Whole, is_sealed, values};
 use serde_json::Value;
 
 use super::super::completion::{assignments, fields, nodes, paths};
@@ -27,7 +27,7 @@ pub struct SetArgs {
     path: String,
     /// What to set. VALUE is JSON where it reads as JSON (true, [1], {"a": 1}), a number only where it
     /// prints back as it is typed (1.5, not 1.50), else a text. FIELD=@FILE sets the text of the file
-    /// as it is, FIELD=- that of stdin; '"@x"' is a text that begins so
+    /// as it is, FIELD=- that of stdin (a terminal asks for a secret); '"@x"' is a text that begins so
     #[arg(required = true, value_name = "FIELD=VALUE", add = assignments())]
     fields: Vec<Assignment>,
     /// Write only if the document still has this ETag, as `get --json` shows it; with `nothing`, only if there
@@ -61,10 +61,23 @@ enum Given {
 }
 
 impl Given {
-    fn value(self, console: &mut Console) -> Result<Value, Stop> {
+    /// The value. With a `prompt`, a person types it in one line that is not shown.
+    fn value(self, prompt: Option<&str>, console: &mut Console) -> Result<Value, Stop> {
         match self {
             Self::Typed(value) => Ok(value),
-            Self::Stdin => Ok(Value::String(console.read_all()?)),
+            Self::Stdin => match prompt {
+                None => Ok(Value::String(console.read_all()?)),
+                Some(prompt) => {
+                    let typed = console.secret(prompt)?.filter(|typed| !typed.is_empty());
+                    let nothing = || {
+                        ApiError::new(
+                            ErrorCode::BadRequest,
+                            format!("nothing was typed for {prompt}"),
+                        )
+                    };
+                    Ok(typed.ok_or_else(nothing)?.into())
+                }
+            },
             // The file is kept to the last byte: a program reads later what was put in.
             Self::File(path) => match fs::read_to_string(&path) {
                 Ok(text) => Ok(Value::String(text)),
@@ -180,13 +193,18 @@ async fn given(
 ) -> Result<BTreeMap<String, Value>, Stop> {
     let mut set = BTreeMap::new();
     let mut stdin_is_read = false;
-    warn_of_secrets(path, &fields, are_secret, client, console).await;
+    let secrets = secret_fields(path, client).await;
     for Assignment { field, given } in fields {
-        if given == Given::Stdin && mem::replace(&mut stdin_is_read, true) {
+        let is_secret = are_secret || secrets.contains(&field);
+        if is_secret && matches!(given, Given::Typed(_)) {
+            warn_of_secret(&field, console);
+        }
+        let prompt = (is_secret && console.can_ask()).then_some(field.as_str());
+        if given == Given::Stdin && prompt.is_none() && mem::replace(&mut stdin_is_read, true) {
             let message = "stdin can be the value of one field only";
             return Err(ApiError::new(ErrorCode::BadRequest, message).into());
         }
-        if set.insert(field.clone(), given.value(console)?).is_some() {
+        if set.insert(field.clone(), given.value(prompt, console)?).is_some() {
             let message = format!("the field {field:?} is set twice");
             return Err(ApiError::new(ErrorCode::BadRequest, message).into());
         }
@@ -194,31 +212,30 @@ async fn given(
     Ok(set)
 }
 
-/// Warns of secrets that were typed as arguments: other users of the host see these while the command
-/// runs, and the shell keeps them.
-async fn warn_of_secrets(
-    path: &str,
-    given: &[Assignment],
-    are_secret: bool,
-    client: &Client,
-    console: &mut Console,
-) {
-    let typed = || given.iter().filter(|one| matches!(one.given, Given::Typed(_)));
+/// The fields of a document that are secrets: by its section, or since they were set as secrets.
+async fn secret_fields(path: &str, client: &Client) -> BTreeSet<String> {
     // Most documents are of no section, and most fields are no secrets.
     let sections = client.call(&ListSections { section: path.to_owned() }).await;
     let sections = sections.unwrap_or_default();
     let types = sections.iter().flat_map(|section| &section.types).flat_map(|one| &one.fields);
     let fields = types.chain(sections.iter().flat_map(|section| &section.fields));
-    let secrets: BTreeSet<&str> =
-        fields.filter(|field| field.secret).map(|field| field.name.as_str()).collect();
-    for Assignment { field, .. } in
-        typed().filter(|one| are_secret || secrets.contains(one.field.as_str()))
-    {
-        console.warn(format_args!(
-            "{field} is a secret, and it stands in your shell's history now: better give it by \
-             {field}=- or {field}=@FILE"
-        ));
-    }
+    let of_section = fields.filter(|field| field.secret).map(|field| field.name.clone());
+    let stored =
+        client.call(&GetDocument { path: path.to_owned(), ..GetDocument::default() }).await;
+    let sealed = stored
+        .into_iter()
+        .flat_map(|document| document.fields)
+        .filter(|(_, value)| is_sealed(value));
+    of_section.chain(sealed.map(|(field, _)| field)).collect()
+}
+
+/// Warns of a secret that was typed as an argument: other users of the host see it while the command runs, and
+/// the shell keeps it.
+fn warn_of_secret(field: &str, console: &mut Console) {
+    console.warn(format_args!(
+        "{field} is a secret, and it stands in your shell's history now: better set it by \
+         {field}=- or {field}=@FILE"
+    ));
 }
 
 /// Take fields of a document away, or the whole document.
@@ -321,6 +338,9 @@ pub(super) async fn settle(args: SettleArgs, client: &Client, console: &mut Cons
     let (take, value) = match take {
         Some(side) if ["mine", "theirs"].contains(&side.as_str()) => (Some(side), None),
         Some(value) => {
+            if secret_fields(&path, client).await.contains(&field) {
+                warn_of_secret(&field, console);
+            }
             let value = values::typed(&value);
             let wrong =
                 |error: values::TypedError| ApiError::new(ErrorCode::BadRequest, error.to_string());

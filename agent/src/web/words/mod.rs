@@ -23,6 +23,7 @@ macro_rules! text {
 }
 
 mod account;
+mod all_settings;
 mod deeds;
 mod events;
 mod invitations;
@@ -97,6 +98,7 @@ impl Language {
 /// The texts of one language.
 pub(super) struct Words {
     pub(super) account: account::Account,
+    pub(super) all_settings: all_settings::AllSettings,
     pub(super) deeds: deeds::Deeds,
     pub(super) events: events::Events,
     pub(super) invitations: invitations::Invitations,
@@ -114,6 +116,7 @@ pub(super) struct Words {
 
 static ENGLISH: Words = Words {
     account: account::ENGLISH,
+    all_settings: all_settings::ENGLISH,
     deeds: deeds::ENGLISH,
     events: events::ENGLISH,
     invitations: invitations::ENGLISH,
@@ -131,6 +134,7 @@ static ENGLISH: Words = Words {
 
 static CHINESE: Words = Words {
     account: account::CHINESE,
+    all_settings: all_settings::CHINESE,
     deeds: deeds::CHINESE,
     events: events::CHINESE,
     invitations: invitations::CHINESE,

@@ -60,6 +60,7 @@ texts! {
             "已離開的節點仍知道這些值。請先在使用處變更，再於此處更新。";
         known_to(&str): |names| format!("known to {names}"), |names| format!("{names} 知道");
         known_to_none: "no member can open it", "沒有成員能解開";
+        reveal: "Show secrets", "顯示機密";
         try_out: "Try it for a minute", "先試一分鐘";
         tried_until(&str, &str):
             |fields, until| format!("{fields} is only tried. Unless you keep it, every node goes back by itself at {until}:"),

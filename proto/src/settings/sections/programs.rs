@@ -40,7 +40,7 @@ pub(super) const HOOKS: Section = Section {
             "The documents that it is told of, with all below them; all where the field is missing",
             "所關注的文件及其下所有文件；未設定時為全部",
         ),
-        wait("1"),
+        WAIT,
         WAIT_MAX,
         SPLAY,
         NODES,
@@ -96,7 +96,7 @@ pub(super) const TEMPLATES: Section = Section {
             "The command that is run when the file has changed, by its name in hands.toml",
             "檔案變更後執行的命令；hands.toml 中的名稱",
         ),
-        wait("0"),
+        WAIT,
         WAIT_MAX,
         SPLAY,
         NODES,
@@ -106,15 +106,13 @@ pub(super) const TEMPLATES: Section = Section {
     types: &[],
 };
 
-const fn wait(default: &'static str) -> Rule {
-    Rule::new(
-        "wait",
-        Kind::Whole(0, 3600),
-        "How long nothing may change before it is done, in seconds",
-        "執行前須維持不變的秒數",
-    )
-    .or(default)
-}
+const WAIT: Rule = Rule::new(
+    "wait",
+    Kind::Whole(0, 3600),
+    "How long nothing may change before it is done, in seconds",
+    "執行前須維持不變的秒數",
+)
+.or("1");
 
 const WAIT_MAX: Rule = Rule::new(
     "wait-max",

@@ -48,7 +48,8 @@ pub(crate) fn programs(nodes: usize, runs: usize, cell: &mut impl FnMut(&str, St
     fleet[0].set("hooks/web", json!({"run": "none", "paths": ["app"]}));
     for agent in fleet.iter() {
         let text = "port={{ setting('app/web').port }}\n";
-        let template = json!({"text": text, "file": made(agent), "nodes": [agent.name()]});
+        let template =
+            json!({"text": text, "file": made(agent), "wait": 0, "nodes": [agent.name()]});
         fleet[0].set(&format!("templates/{}", agent.name()), template);
     }
     let agents: Vec<&Agent> = fleet.iter().collect();

@@ -10,7 +10,7 @@ use serde_json::{Number, Value};
 
 /// The form of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(crate) enum Form {
     Json,
     Toml,
     Yaml,
@@ -18,7 +18,7 @@ pub(super) enum Form {
 
 impl Form {
     /// The form that the name of a file tells; `None` for another name.
-    pub(super) fn named(file: &Path) -> Option<Self> {
+    pub(crate) fn named(file: &Path) -> Option<Self> {
         match file.extension().and_then(OsStr::to_str)?.to_ascii_lowercase().as_str() {
             "json" => Some(Self::Json),
             "toml" => Some(Self::Toml),
@@ -32,7 +32,7 @@ impl Form {
     ///
     /// # Errors
     /// What is wrong with the text; `name` is that of the file.
-    pub(super) fn read(self, text: &str, name: &str) -> Result<Vec<Document>, ApiError> {
+    pub(crate) fn read(self, text: &str, name: &str) -> Result<Vec<Document>, ApiError> {
         // A string in JSON has no line break in it, so no line of a string looks like a comment.
         let said = text::without_comments(text);
         // A command that failed may have written nothing, and `--prune` would take all away.
@@ -54,6 +54,20 @@ impl Form {
             }
         };
         documents(value, name)
+    }
+}
+
+/// The documents of a text whose form no name tells.
+pub(crate) fn of_unnamed(text: &str, name: &str) -> Result<Vec<Document>, ApiError> {
+    let said = text::without_comments(text);
+    let mut marks = said.chars().filter(|c| !c.is_whitespace());
+    // A list of JSON holds objects, and a heading of TOML holds a name.
+    match (marks.next(), marks.next()) {
+        (Some('{'), _) | (Some('['), Some('{' | ']')) => Form::Json.read(text, name),
+        (Some('['), _) => Form::Toml.read(text, name),
+        _ => Form::Yaml
+            .read(text, name)
+            .or_else(|yaml| Form::Toml.read(text, name).map_err(|_| yaml)),
     }
 }
 
@@ -97,7 +111,7 @@ fn unread(error: SentError, name: &str) -> ApiError {
 }
 
 /// A value of TOML as JSON. A time becomes a text.
-pub(super) fn from_toml(value: toml::Value) -> Value {
+pub(crate) fn from_toml(value: toml::Value) -> Value {
     match value {
         toml::Value::String(text) => Value::String(text),
         toml::Value::Integer(number) => number.into(),

@@ -1,0 +1,73 @@
+//! Many documents out of one text: first what would change, then the write.
+
+use axum::extract::Form;
+use axum::response::Response;
+use maud::html;
+use peerage_proto::access::{Area, Resource, Verb};
+use peerage_proto::api::apply::{Applied, ApplyDocuments, PlannedChange};
+use serde::Deserialize;
+
+use super::{Difference, SHOWN_MAX, page, preview, written};
+use crate::api::Answer;
+use crate::formats::of_unnamed;
+use crate::web::page::field;
+use crate::web::view::View;
+
+/// Where the page is.
+pub(in crate::web) const PATH: &str = "/import";
+
+/// What the form says.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(in crate::web) struct Filled {
+    text: String,
+    /// Whether the reader has seen what would change.
+    seen: bool,
+}
+
+pub(in crate::web) async fn show(view: View) -> Response {
+    form(&view, "", None)
+}
+
+pub(in crate::web) async fn apply(
+    view: View,
+    Form(Filled { text, seen }): Form<Filled>,
+) -> Response {
+    let applying = async {
+        let documents = of_unnamed(&text.replace("\r\n", "\n"), "the text")?;
+        view.ask(ApplyDocuments { documents, dry_run: !seen, ..ApplyDocuments::default() }).await
+    };
+    match applying.await {
+        Ok(applied) if seen => written(&view, view.words().all_settings.import, applied.changed),
+        outcome => form(&view, &text, Some(outcome)),
+    }
+}
+
+fn form(view: &View, text: &str, would: Option<Answer<Applied>>) -> Response {
+    let (words, settings) = (&view.words().all_settings, &view.words().settings);
+    let error = would.as_ref().and_then(|would| would.as_ref().err()).cloned();
+    let difference =
+        |PlannedChange { path, set, was, .. }| Difference { path, before: was, after: set };
+    let example = "[\"shares/nas1\"]\nserver = \"10.0.0.9\"";
+    // A browser leaves the first line break out.
+    let area = html! { textarea #text name="text" rows="12" required spellcheck="false" placeholder=(example) { "\n" (text) } };
+    let save = html! { button.btn.primary name="seen" value="true" { ((settings.save)(view.current().count())) } };
+    let panels = html! {
+        @if let Some(Ok(Applied { changes, changed, .. })) = would {
+            form.panel method="post" action=(PATH) {
+                input type="hidden" name="text" value=(text);
+                (preview(view, &Vec::from_iter(changes.into_iter().take(SHOWN_MAX).map(difference)), changed, &save))
+            }
+        }
+        form.panel method="post" action=(PATH) {
+            @match view.may_not(Verb::modify(Area::Settings).on(Resource::Anywhere)) {
+                Some(why) => { div.body { (why) } }
+                None => {
+                    div.body { (field("text", words.documents, words.documents_help, &area)) }
+                    div.foot { button.btn { (settings.preview) } }
+                }
+            }
+        }
+    };
+    page(view, words.import, error.as_ref(), &panels)
+}
