@@ -12,7 +12,8 @@
 #[cfg(test)]
 pub(crate) mod golden;
 
-use serde::de::DeserializeOwned;
+use std::io;
+
 use serde::{Deserialize, Serialize};
 
 /// How deep maps and arrays may nest in decoded data. A JSON value in a document may nest
@@ -69,11 +70,31 @@ pub fn fits<T: Serialize>(value: &T, mut room: &mut [u8]) -> bool {
     rmp_serde::encode::write_named(&mut room, value).is_ok()
 }
 
+/// Whether these bytes are what [`encode`] makes of a value. It allocates nothing.
+pub fn is_form_of<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
+    /// The bytes that are still to be written.
+    struct Expected<'b>(&'b [u8]);
+
+    impl io::Write for Expected<'_> {
+        fn write(&mut self, next: &[u8]) -> io::Result<usize> {
+            self.0 = self.0.strip_prefix(next).ok_or(io::ErrorKind::InvalidData)?;
+            Ok(next.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    let mut expected = Expected(bytes);
+    rmp_serde::encode::write_named(&mut expected, value).is_ok() && expected.0.is_empty()
+}
+
 /// Decodes a value that takes up all of `bytes`, of which there are at most `bound`.
 ///
 /// # Errors
 /// [`DecodeError`], for bytes of any content and length; never a panic.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8], bound: usize) -> Result<T, DecodeError> {
+pub fn decode<'b, T: Deserialize<'b>>(bytes: &'b [u8], bound: usize) -> Result<T, DecodeError> {
     if bytes.len() > bound {
         return Err(DecodeError::TooLong { found: bytes.len(), bound });
     }
@@ -96,6 +117,16 @@ fn unreadable(error: &rmp_serde::decode::Error) -> DecodeError {
             DecodeError::Unknown(variant.chars().take(UNKNOWN_CHARS_MAX).collect())
         }
         None => DecodeError::Malformed(words),
+    }
+}
+
+/// How many bytes a value takes as JSON.
+pub fn json_bytes(value: &serde_json::Value) -> usize {
+    // Without an early end the compiler looks at many bytes at once.
+    let is_escaped = |any: bool, byte: u8| any | (byte < b' ') | (byte == b'"') | (byte == b'\\');
+    match value.as_str() {
+        Some(text) if !text.bytes().fold(false, is_escaped) => text.len() + 2,
+        _ => serde_json::to_vec(value).expect("a value has a form in JSON").len(),
     }
 }
 
@@ -172,6 +203,15 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn sizes_and_forms_are_told_without_making_them(text in "[\\x00-\\x7fé]{0,6}") {
+            let value = Value::from(text);
+            prop_assert_eq!(json_bytes(&value), value.to_string().len());
+            let bytes = encode(&value);
+            prop_assert!(is_form_of(&value, &bytes) && !is_form_of(&value, &bytes[1..]));
+            prop_assert!(!is_form_of(&value, &[&bytes[..], &[0]].concat()));
+        }
+
         #[test]
         fn arbitrary_bytes_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..4096)) {
             let _ = decode::<Value>(&bytes, 4096);

@@ -3,6 +3,7 @@
 //! All ids print as lower-case hex: in full with `Display`, and as their first eight digits with
 //! `short()`. They travel as hex in JSON and as bytes in the binary form.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
@@ -24,7 +25,7 @@ pub struct IdError {
 macro_rules! byte_id {
     ($(#[$doc:meta])* $name:ident, $len:literal) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Clone, Copy, PartialEq, Eq, Hash)]
         pub struct $name(pub [u8; $len]);
 
         impl $name {
@@ -39,6 +40,20 @@ macro_rules! byte_id {
             /// The id's bytes.
             pub const fn as_bytes(&self) -> &[u8; $len] {
                 &self.0
+            }
+        }
+
+        impl Ord for $name {
+            #[inline]
+            fn cmp(&self, other: &Self) -> Ordering {
+                in_order(&self.0, &other.0)
+            }
+        }
+
+        impl PartialOrd for $name {
+            #[inline]
+            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+                Some(self.cmp(other))
             }
         }
 
@@ -175,6 +190,13 @@ byte_id!(
     InviteId,
     32
 );
+
+/// The order of the bytes. Most maps have ids in their keys, which are equal or differ in their first byte: neither
+/// needs a call of `memcmp`.
+#[inline]
+fn in_order<const LEN: usize>(one: &[u8; LEN], other: &[u8; LEN]) -> Ordering {
+    one[0].cmp(&other[0]).then_with(|| if one == other { Ordering::Equal } else { one.cmp(other) })
+}
 
 #[cfg(test)]
 mod tests {

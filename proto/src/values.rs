@@ -228,10 +228,7 @@ fn first(json: &str, kept: fn(&str, &str) -> bool) -> Option<Altered> {
         at += 1;
         match byte {
             b'"' => {
-                while let Some(byte) = bytes.get(at).filter(|byte| **byte != b'"') {
-                    at += if *byte == b'\\' { 2 } else { 1 };
-                }
-                at += 1;
+                at = end_of_text(json, at);
                 if let Some(Step::Member { name, name_next: true }) = steps.last_mut() {
                     let text = json.get(start..at).unwrap_or_default();
                     *name = serde_json::from_str(text).unwrap_or_else(|_| text.to_owned());
@@ -262,6 +259,14 @@ fn first(json: &str, kept: fn(&str, &str) -> bool) -> Option<Altered> {
         }
     }
     None
+}
+
+/// The position behind the quotation mark that ends a text whose content begins at `from`.
+fn end_of_text(json: &str, from: usize) -> usize {
+    let backslashes =
+        |end: usize| json[from..end].bytes().rev().take_while(|byte| *byte == b'\\').count();
+    let mut marks = json[from..].match_indices('"').map(|(at, _)| from + at);
+    marks.find(|end| backslashes(*end).is_multiple_of(2)).map_or(json.len(), |end| end + 1)
 }
 
 /// What a number would become if it is altered. A text that is no number gives `None` here, and the

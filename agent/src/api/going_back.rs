@@ -187,7 +187,7 @@ fn verified(
     for change in changes {
         let writer = change.dot.writer.node;
         nodes.insert(writer);
-        let signed = SignedChange::verify_next(change.bytes(), &mut checked);
+        let signed = SignedChange::verify_next(&change.encoded(), &mut checked);
         let why = match signed {
             Err(error) => error.to_string(),
             Ok(_) if roster.member(&writer).is_none() || strangers.contains(&writer) => {

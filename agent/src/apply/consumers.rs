@@ -3,6 +3,7 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::from_fn;
 use std::path::Path as File;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,7 +15,7 @@ use peerage_proto::settings::for_node;
 use peerage_proto::{metrics, notify};
 use serde_json::Value;
 use tokio::sync::{self, Notify};
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::consumer::{Consumer, HOOKS, TEMPLATES};
@@ -122,7 +123,8 @@ impl Consumers {
     pub(super) async fn follow(&self, node: &Node, courier: Courier, routes: &Notify) {
         let membership = courier.membership.clone();
         let (feed, mut views) = (node.changes(), membership.replica.views());
-        let Ok(mut changes) = feed.follow(Some(&feed.latest()), true) else { return };
+        // Every node runs this, so it takes many changes at once, and no task hands them over one by one.
+        let (mut grown, mut taken) = (feed.grown(), feed.count());
         let ground = Arc::new(Ground {
             membership: membership.clone(),
             hands: courier.hands.clone(),
@@ -155,10 +157,7 @@ impl Consumers {
             due = Due::default();
             failing = self.tell_failures(node, &failing);
             tokio::select! {
-                next = changes.next.recv() => match next {
-                    Some(next) => due.take(next),
-                    None => return,
-                },
+                _ = grown.changed() => {}
                 changed = views.changed() => {
                     let now = views.borrow_and_update().clone();
                     due.all = changes_consumers(&now, &seen);
@@ -171,12 +170,9 @@ impl Consumers {
                 _ = units.changed() => {}
                 _ = look.tick() => due.all = true,
             }
-            if due.is_empty() {
-                continue;
-            }
-            let until = Instant::now() + GATHER;
-            while let Ok(Some(next)) = timeout_at(until, changes.next.recv()).await {
-                due.take(next);
+            if due.all || taken < feed.count() {
+                sleep(GATHER).await;
+                from_fn(|| feed.after(&mut taken)).for_each(|next| due.take(next));
             }
         }
     }

@@ -211,8 +211,8 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         self.ring.lock().unwrap_or_else(PoisonError::into_inner).oldest()
     }
 
-    /// Returns what comes next after `at`, and moves `at` on; `None` where nothing came yet.
-    fn after(&self, at: &mut u64) -> Option<Next<T>> {
+    /// Returns what comes next after the [count](Self::count) `at`, and moves `at` on; `None` where nothing came yet.
+    pub fn after(&self, at: &mut u64) -> Option<Next<T>> {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         if *at + 1 >= ring.next {
             return None;

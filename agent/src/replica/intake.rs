@@ -24,8 +24,8 @@ use crate::host::clock::Clock;
 /// takes a quarter of a processor.
 const ALLOWANCE: Allowance = Allowance { per_second: 5_000.0, burst: 200_000.0 };
 
-/// How many changes are verified at once: that takes some 5 ms.
-const CHUNK_MAX: usize = 128;
+/// How many changes are verified at once: that takes some 10 ms where each is signed alone.
+const CHUNK_MAX: usize = 256;
 
 /// So few changes are verified on this node's own thread: another thread would begin later than this
 /// one is done.

@@ -144,6 +144,10 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         commit: &Commit,
         gathered: &mut Vec<Request>,
     ) -> Result<(), Arc<str>> {
+        let early = self.desk.tell_early();
+        if !early.is_empty() {
+            self.outlet.tell(&early);
+        }
         let disk = self.disk.clone();
         let mut committing = std::pin::pin!(disk.commit(commit));
         loop {

@@ -244,7 +244,7 @@ pub(super) fn parts(write: &Write) -> Result<(Subject, Cow<'_, [u8]>), StoreErro
 }
 
 /// By how many bytes a change is longer at most that was signed together with others.
-const SIGNED_TOGETHER_BYTES_MAX: usize = 128;
+const SIGNED_TOGETHER_BYTES_MAX: usize = 192;
 
 /// About how many bytes a write takes in the journal, without making them.
 ///

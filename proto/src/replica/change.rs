@@ -28,7 +28,7 @@ use std::sync::{Arc, OnceLock};
 use std::{fmt, mem};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_bytes::{ByteArray, ByteBuf};
+use serde_bytes::{ByteArray, Bytes};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -217,7 +217,8 @@ fn shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<Actor>, D::E
 
 /// Whether a value stands in the body.
 fn is_small(value: &Value) -> bool {
-    codec::fits(value, &mut [0; INLINE_BYTES_MAX])
+    value.as_str().is_none_or(|text| text.len() < INLINE_BYTES_MAX)
+        && codec::fits(value, &mut [0; INLINE_BYTES_MAX])
 }
 
 fn has_no_small(set: &SmallMap<Field, Value>) -> bool {
@@ -382,18 +383,25 @@ impl SignedChange {
     /// The change that was read from these bytes, with these values behind its body, which has that hash.
     fn of(
         change: Change,
-        envelope: &Envelope,
-        values: &[Option<ByteBuf>],
+        envelope: Envelope,
+        values: &[Behind],
         body_hash: &Hash,
-        bytes: &Arc<[u8]>,
+        bytes: &[u8],
     ) -> Self {
-        let body = codec::encode(&change);
         // Fields that this version does not know take room as all others.
         let size = size(envelope.body, &change);
+        let is_as_ours = |(field, bytes): (&Field, &Behind)| {
+            change
+                .set
+                .get(field)
+                .zip(*bytes)
+                .is_none_or(|(value, bytes)| codec::is_form_of(value, bytes))
+        };
         // The rest of the bytes has one form only.
-        let is_same = body == envelope.body && values_behind(&change) == values;
-        let (hash, signature) = (short(body_hash), envelope.signature.clone().into());
-        let bytes = (!is_same).then(|| bytes.clone());
+        let is_same = codec::encode(&change) == envelope.body
+            && change.apart.keys().zip(values).all(is_as_ours);
+        let (hash, signature) = (short(body_hash), envelope.signature.into());
+        let bytes = (!is_same).then(|| bytes.into());
         let quoted = change.read_quoted();
         Self(Arc::new(Signed { change, hash, signature, size, bytes, quoted }))
     }
@@ -403,7 +411,7 @@ impl SignedChange {
     /// # Errors
     /// [`ChangeError`], for bytes of any content; never a panic.
     pub fn verify(bytes: Arc<[u8]>) -> Result<Self, ChangeError> {
-        Self::verify_next(bytes, &mut Checked::default())
+        Self::verify_next(&bytes, &mut Checked::default())
     }
 
     /// As [`verify`](Self::verify), for the next one of several changes: some of them may be signed
@@ -411,18 +419,18 @@ impl SignedChange {
     ///
     /// # Errors
     /// [`ChangeError`], for bytes of any content; never a panic.
-    pub fn verify_next(bytes: Arc<[u8]>, checked: &mut Checked) -> Result<Self, ChangeError> {
-        let (envelope, values) = Envelope::of(&bytes)?;
+    pub fn verify_next(bytes: &[u8], checked: &mut Checked) -> Result<Self, ChangeError> {
+        let (envelope, values) = Envelope::of(bytes)?;
         let (change, values) = read(envelope.body, values)?;
         let body = body_hash(envelope.body);
         envelope.signature.check(change.datacenter, &change.dot, &body, checked)?;
-        let is_other = |(said, value): (&Apart, &Option<ByteBuf>)| {
+        let is_other = |(said, value): (&Apart, &Behind)| {
             value.as_ref().is_some_and(|value| said.hash != hash(value))
         };
         if change.apart.values().zip(&values).any(is_other) {
             return Err(ChangeError::Content("a value that its writer did not sign"));
         }
-        let change = Self::of(change, &envelope, &values, &body, &bytes);
+        let change = Self::of(change, envelope, &values, &body, bytes);
         change.check()?;
         Ok(change)
     }
@@ -466,7 +474,8 @@ impl SignedChange {
     pub fn trust(bytes: Arc<[u8]>) -> Result<Self, ChangeError> {
         let (envelope, values) = Envelope::of(&bytes)?;
         let (change, values) = read(envelope.body, values)?;
-        Ok(Self::of(change, &envelope, &values, &body_hash(envelope.body), &bytes))
+        let body = body_hash(envelope.body);
+        Ok(Self::of(change, envelope, &values, &body, &bytes))
     }
 
     /// The same change without the values of these fields, as far as they can be left out.
@@ -542,11 +551,13 @@ impl SignedChange {
         }
         let signature = signature.get().expect("it is signed before anybody gets its bytes");
         let body = codec::encode(change);
-        Envelope { signature: signature.clone(), body: &body }.with(&values_behind(change))
+        let values = values_behind(change);
+        let values = Vec::from_iter(values.iter().map(|value| value.as_deref().map(Bytes::new)));
+        Envelope { signature: signature.clone(), body: &body }.with(&values)
     }
 
     /// How many bytes there are to store and to send, without those that show with which others the
-    /// change was signed: up to 128 more.
+    /// change was signed: up to 192 more.
     pub fn size_bytes(&self) -> usize {
         self.0.size as usize
     }
@@ -569,11 +580,11 @@ fn size(body: &[u8], change: &Change) -> u32 {
 const HEAD_BYTES: usize = 1 + 2 + SIGNATURE_LEN + 4;
 
 /// The values that stand behind the body, in the order of `apart`.
-fn values_behind(change: &Change) -> Vec<Option<ByteBuf>> {
+fn values_behind(change: &Change) -> Vec<Option<Vec<u8>>> {
     let value = |(field, apart): (&Field, &Apart)| {
         let mut bytes = Vec::with_capacity(apart.weight + 1);
         codec::append(&mut bytes, change.set.get(field)?);
-        Some(ByteBuf::from(bytes))
+        Some(bytes)
     };
     change.apart.iter().map(value).collect()
 }
@@ -591,6 +602,9 @@ impl fmt::Debug for SignedChange {
         write!(f, "{:?} {} {:?}", self.dot, self.path, self.stamp())
     }
 }
+
+/// The MessagePack of a value behind the body; none where it is left out.
+type Behind<'b> = Option<&'b Bytes>;
 
 /// The parts that a change's bytes have before the values.
 struct Envelope<'a> {
@@ -613,7 +627,7 @@ impl<'a> Envelope<'a> {
     }
 
     /// The bytes of a change with these values.
-    fn with(&self, values: &[Option<ByteBuf>]) -> Vec<u8> {
+    fn with(&self, values: &[Behind]) -> Vec<u8> {
         let length = u32::try_from(self.body.len()).expect("the bounds of a document are far less");
         let signature = self.signature.encode();
         let of_values: usize = values.iter().flatten().map(|value| weight(value.len()) + 1).sum();
@@ -632,9 +646,9 @@ impl<'a> Envelope<'a> {
 
 /// Reads body and values. Answers with the change, and the MessagePack of each value, in the order
 /// of `apart`.
-fn read(body: &[u8], behind: &[u8]) -> Result<(Change, Vec<Option<ByteBuf>>), ChangeError> {
+fn read<'b>(body: &[u8], behind: &'b [u8]) -> Result<(Change, Vec<Behind<'b>>), ChangeError> {
     let mut change = codec::decode::<Change>(body, CHANGE_BYTES_MAX)?;
-    let values: Vec<Option<ByteBuf>> = match behind {
+    let values: Vec<Behind> = match behind {
         [] => Vec::new(),
         behind => codec::decode(behind, CHANGE_BYTES_MAX)?,
     };
@@ -643,7 +657,7 @@ fn read(body: &[u8], behind: &[u8]) -> Result<(Change, Vec<Option<ByteBuf>>), Ch
     }
     // In any other encoding the change might grow when a value is left out.
     if values.is_empty() != behind.is_empty()
-        || !values.is_empty() && codec::encode(&values) != behind
+        || !values.is_empty() && !codec::is_form_of(&values, behind)
     {
         return Err(ChangeError::Content("values in a form that no writer gives them"));
     }

@@ -29,6 +29,7 @@ use super::register::{Extent, Kept, Part, RareRegister, Register};
 use super::sizes::{Role, Sizes};
 use super::small_map::SmallMap;
 use super::vector::{Dot, Writer, digest};
+use crate::codec::json_bytes;
 
 pub use trying::{Trials, Tried};
 pub use undoing::Undoing;
@@ -812,6 +813,5 @@ fn saw(change: &Change, other: &Dot) -> bool {
 
 /// How many bytes a field takes as JSON, with its name. A document has far less than 4 GB.
 fn shown_bytes(field: &Field, value: &Value) -> u32 {
-    let json = serde_json::to_vec(value).map_or(usize::MAX / 2, |json| json.len());
-    u32::try_from(field.as_str().len() + json).unwrap_or(u32::MAX)
+    u32::try_from(field.as_str().len() + json_bytes(value)).unwrap_or(u32::MAX)
 }

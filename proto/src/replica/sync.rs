@@ -25,7 +25,6 @@
 mod golden;
 
 use std::mem;
-use std::sync::Arc;
 
 use rand::Rng;
 use rand::seq::IndexedRandom;
@@ -43,7 +42,10 @@ use crate::id::NodeId;
 pub const FRAME_BYTES_MAX: usize = CHANGE_BYTES_MAX + 4096;
 
 /// How many bytes of changes one frame carries, unless a single change is larger.
-const CHUNK_BYTES: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
+
+/// How many changes go into one frame. Its receiver merges them without a pause, and syncs its disk once.
+const CHUNK_CHANGES: usize = 256;
 
 /// Up to this many members, a node pushes a change to all others directly. Where there are more, it
 /// pushes to a few ([`FANOUT`]), and each of these passes the change on to a few more.
@@ -284,11 +286,12 @@ pub fn chunks(changes: &[SignedChange]) -> impl Iterator<Item = Vec<ByteBuf>> {
     let mut rest = changes;
     std::iter::from_fn(move || {
         let mut bytes = 0;
-        let fits = rest.iter().position(|change| {
+        let fits = rest.iter().take(CHUNK_CHANGES).position(|change| {
             bytes += change.size_bytes();
             bytes > CHUNK_BYTES
         });
-        let (chunk, later) = rest.split_at(fits.unwrap_or(rest.len()).max(1).min(rest.len()));
+        let (chunk, later) =
+            rest.split_at(fits.unwrap_or(rest.len()).clamp(1, CHUNK_CHANGES).min(rest.len()));
         rest = later;
         let chunk: Vec<_> = chunk.iter().map(|c| ByteBuf::from(c.encoded())).collect();
         (!chunk.is_empty()).then_some(chunk)
@@ -301,8 +304,7 @@ pub fn chunks(changes: &[SignedChange]) -> impl Iterator<Item = Vec<ByteBuf>> {
 /// [`ChangeError`]: the sender is broken or lies, and nothing of the frame is taken.
 pub fn verified(changes: Vec<ByteBuf>) -> Result<Vec<SignedChange>, ChangeError> {
     let mut checked = Checked::default();
-    let mut verify =
-        |bytes: ByteBuf| SignedChange::verify_next(Arc::from(bytes.into_vec()), &mut checked);
+    let mut verify = |bytes: ByteBuf| SignedChange::verify_next(&bytes, &mut checked);
     changes.into_iter().map(&mut verify).collect()
 }
 

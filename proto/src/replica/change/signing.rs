@@ -16,7 +16,7 @@ use crate::replica::vector::Dot;
 
 /// How many changes one signature covers at most. Each of them is longer by 32 bytes for every time
 /// that this doubles.
-pub(super) const SIGNED_TOGETHER_MAX: usize = 16;
+pub(super) const SIGNED_TOGETHER_MAX: usize = 64;
 
 /// A SHA-256.
 pub(super) type Hash = [u8; 32];
@@ -51,13 +51,13 @@ impl Signature {
         bodies: &[Hash],
     ) -> Vec<Self> {
         let count = u8::try_from(bodies.len()).expect("SIGNED_TOGETHER_MAX is far less");
-        let bytes = key.sign(Domain::Change, &signed(datacenter, first, count, &root(bodies)));
-        let among = |index: u8| {
-            let mut path = Vec::new();
-            walk(bodies, index.into(), &mut path);
-            (count > 1).then(|| Box::new(Among { index, count, path }))
-        };
-        (0..count).map(|index| Self { bytes, among: among(index) }).collect()
+        let mut paths = Vec::from_iter(
+            (0..bodies.len()).map(|index| Vec::with_capacity(depth(index, bodies.len()))),
+        );
+        let root = root(bodies, &mut paths);
+        let bytes = key.sign(Domain::Change, &signed(datacenter, first, count, &root));
+        let among = |(index, path)| (count > 1).then(|| Box::new(Among { index, count, path }));
+        (0..count).zip(paths).map(among).map(|among| Self { bytes, among }).collect()
     }
 
     /// Reads the signature with which these bytes begin. Answers with the bytes behind it, too.
@@ -153,28 +153,17 @@ fn left_of(count: usize) -> usize {
     count.next_power_of_two() / 2
 }
 
-fn root(bodies: &[Hash]) -> Hash {
-    match bodies {
-        [one] => *one,
-        all => {
-            let (left, right) = all.split_at(left_of(all.len()));
-            node(&root(left), &root(right))
-        }
+/// The root over these leaves. Adds to the audit path of each.
+fn root(bodies: &[Hash], paths: &mut [Vec<Hash>]) -> Hash {
+    if let [one] = bodies {
+        return *one;
     }
-}
-
-/// Gathers the audit path of one of these.
-fn walk(bodies: &[Hash], index: usize, path: &mut Vec<Hash>) {
-    if bodies.len() > 1 {
-        let (left, right) = bodies.split_at(left_of(bodies.len()));
-        if index < left.len() {
-            walk(left, index, path);
-            path.push(root(right));
-        } else {
-            walk(right, index - left.len(), path);
-            path.push(root(left));
-        }
-    }
+    let (left, right) = bodies.split_at(left_of(bodies.len()));
+    let (of_left, of_right) = paths.split_at_mut(left.len());
+    let (left, right) = (root(left, of_left), root(right, of_right));
+    of_left.iter_mut().for_each(|path| path.push(right));
+    of_right.iter_mut().for_each(|path| path.push(left));
+    node(&left, &right)
 }
 
 /// How many hashes the audit path has of one of `count` changes.

@@ -7,7 +7,9 @@
 //! saw a write of this node. When a commit fails, all that was decided since the last good one is
 //! void: every caller that waits is told so, and the desk goes on from what the disk holds.
 //!
-//! One exception is left: a view is read from [`Desk::replica`], in which a document that was just
+//! There are two exceptions. Watchers on this node hear of a setting that another node has on its disk
+//! as soon as reads show it ([`Desk::tell_early`]).
+//! And a view is read from [`Desk::replica`], in which a document that was just
 //! committed may already be written again. The view then shows that second write one commit early.
 //!
 //! The desk has no clock, no disk and no channels. Its owner hands requests in, asks for
@@ -48,6 +50,8 @@ pub struct Desk<R> {
     /// Set after a failed commit, until the replica is loaded from the disk again: the changes that
     /// were about to be told.
     lost: Option<BTreeSet<Dot>>,
+    /// Whether any commit has failed.
+    has_failed: bool,
 }
 
 /// A member's holdings, to be taken over.
@@ -132,7 +136,15 @@ impl<R> Desk<R> {
     /// The desk of a replica that is wholly on disk.
     pub fn new(replica: Replica) -> Self {
         let (gathering, committing, returning) = (Group::default(), None, VecDeque::new());
-        Self { replica, gathering, committing, returning, next: None, lost: None }
+        Self {
+            replica,
+            gathering,
+            committing,
+            returning,
+            next: None,
+            lost: None,
+            has_failed: false,
+        }
     }
 
     /// The replica with all that was decided, on disk or not. The latest changes of this node may not
@@ -351,6 +363,20 @@ impl<R> Desk<R> {
         Some(Next::Commit(commit))
     }
 
+    /// The news of the commit that runs, where watchers need not wait for this disk: settings that were written
+    /// alone, and that other nodes have on their disks. If the commit fails, they are told once more when they come
+    /// again, and from then on nothing is told early.
+    pub fn tell_early(&mut self) -> Vec<SignedChange> {
+        let Some((_, group)) = &mut self.committing else { return Vec::new() };
+        let is_plain =
+            |change: &SignedChange| !change.path.is_reserved() && change.commit.is_none();
+        let waits = self.has_failed
+            || self.next.is_some()
+            || group.writes
+            || !group.outputs.notify.iter().all(is_plain);
+        if waits { Vec::new() } else { mem::take(&mut group.outputs.notify) }
+    }
+
     fn depart(&mut self, returning: Returning<R>) -> Next<R> {
         let Returning { holdings, now, reply } = returning;
         let mut group = Group { replies: vec![reply], ..Group::default() };
@@ -392,7 +418,7 @@ impl<R> Desk<R> {
         let gathered = mem::take(&mut self.gathering);
         let news = failed.outputs.notify.iter().chain(&gathered.outputs.notify);
         self.lost = Some(news.map(|change| change.dot).collect());
-        self.next = None;
+        (self.next, self.has_failed) = (None, true);
         let returning = self.returning.drain(..).map(|returning| returning.reply);
         failed.replies.into_iter().chain(gathered.replies).chain(returning).collect()
     }

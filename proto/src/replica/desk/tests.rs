@@ -87,6 +87,18 @@ fn a_read_that_saw_a_write_waits_for_its_commit_and_no_other_read_does() {
 }
 
 #[test]
+fn only_what_another_node_has_on_disk_is_told_early_and_nothing_after_a_failure() {
+    let (mut desk, theirs) = (desk::<()>(), together(&[0]));
+    let _ = (write(&mut desk, &[1], 1, false), commit(&mut desk));
+    assert_eq!((desk.tell_early().len(), desk.committed().news.len()), (0, 1));
+    let _ = (desk.merge(theirs.clone(), true, now(1000)), commit(&mut desk));
+    assert_eq!((dots(&desk.tell_early()), desk.tell_early().len()), (dots(&theirs), 0));
+    let _ = (desk.failed(), desk.reloaded(Disk::default().load()));
+    let _ = (desk.merge(theirs, true, now(1000)), commit(&mut desk));
+    assert_eq!((desk.tell_early().len(), desk.committed().news.len()), (0, 1));
+}
+
+#[test]
 fn where_receipts_are_wanted_of_what_stands_already_it_goes_out_again() {
     let mut desk = desk::<()>();
     let stands = write(&mut desk, &[0], 1, false).written.remove(0).change.unwrap().dot;

@@ -22,9 +22,9 @@ fn documents(run: usize) -> Vec<(String, String)> {
 pub(crate) async fn many<S: Side>(found: &impl Fn() -> S, runs: usize, figures: &mut Figures) {
     let (mut import, mut start, mut memory, mut missed) = (vec![], vec![], vec![], vec![]);
     for _ in 0..runs {
-        let mut side = found();
+        let (mut side, first) = (found(), documents(0));
         let started = Instant::now();
-        side.import(documents(0)).await;
+        side.import(first).await;
         import.push(DOCUMENTS as f64 / until_same(&side, started).await.as_secs_f64());
 
         let victim = side.victim().await;

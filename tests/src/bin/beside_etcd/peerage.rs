@@ -5,6 +5,8 @@ use std::io;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Method, Request};
+use peerage_proto::api::apply::ApplyDocuments;
+use peerage_proto::api::settings::Document;
 use peerage_tests::Fleet;
 use peerage_tests::client::take_event;
 use serde_json::{Value, json};
@@ -37,11 +39,18 @@ impl Side for Peerage {
     }
 
     async fn import(&self, documents: Vec<(String, String)>) {
-        let document = |(path, text)| json!({"path": path, "fields": {FIELD: text}});
-        let documents: Vec<_> = documents.into_iter().map(document).collect();
+        let document = |(path, text): (String, String)| Document {
+            path,
+            fields: [(FIELD.into(), text.into())].into(),
+            ..Document::default()
+        };
+        let request = ApplyDocuments {
+            documents: documents.into_iter().map(document).collect(),
+            ..ApplyDocuments::default()
+        };
         let mut client = self.client(0).await.expect("it answers");
-        let body = json!({ "documents": documents });
-        client.ask(Method::POST, "apply", Some(&body)).await.expect("it imports");
+        let body = serde_json::to_vec(&request).expect("it has a form in JSON");
+        client.ask(Method::POST, "apply", body).await.expect("it imports");
     }
 
     async fn victim(&self) -> usize {
@@ -65,7 +74,7 @@ impl Side for Peerage {
 pub(crate) struct Asked(Connection);
 
 impl Asked {
-    async fn ask(&mut self, method: Method, path: &str, body: Option<&Value>) -> io::Result<Value> {
+    async fn ask(&mut self, method: Method, path: &str, body: Vec<u8>) -> io::Result<Value> {
         let response = self.0.send(request(method, path, body)).await?;
         let status = response.status();
         let body = response.into_body().collect().await.map_err(io::Error::other)?.to_bytes();
@@ -78,7 +87,7 @@ impl Asked {
     async fn set(&mut self, key: &str, value: &str, query: &str) {
         let body = json!({"set": {FIELD: value}});
         let path = format!("settings/{key}{query}");
-        self.ask(Method::PATCH, &path, Some(&body)).await.expect("it writes");
+        self.ask(Method::PATCH, &path, body.to_string().into()).await.expect("it writes");
     }
 }
 
@@ -93,19 +102,18 @@ impl Client for Asked {
     }
 
     async fn state(&mut self) -> io::Result<String> {
-        let status = self.ask(Method::GET, "status", None).await?;
+        let status = self.ask(Method::GET, "status", Vec::new()).await?;
         Ok(status["settings"]["digest"].to_string())
     }
 
     async fn watch(mut self, key: &str) -> Watch {
-        let request = request(Method::GET, &format!("watch?prefix={key}"), None);
+        let request = request(Method::GET, &format!("watch?prefix={key}"), Vec::new());
         let body = self.0.send(request).await.expect("it tells").into_body();
         Watch { _connection: self.0, body, pending: Vec::new(), take }
     }
 }
 
-fn request(method: Method, path: &str, body: Option<&Value>) -> Request<Full<Bytes>> {
-    let body = body.map(Value::to_string).unwrap_or_default();
+fn request(method: Method, path: &str, body: Vec<u8>) -> Request<Full<Bytes>> {
     let request = Request::builder().method(method).uri(format!("/api/v1/{path}"));
     let request = request.header("Host", "peerage").header("Content-Type", "application/json");
     request.body(Full::from(body)).expect("it is a request")
