@@ -1,7 +1,7 @@
 //! The promises of peerage, kept in thousands of worlds that go wrong.
 //!
 //! - `cargo test -p peerage-tests --test simulation` runs 2,000 seeds.
-//! - `PEERAGE_SEEDS=100000 cargo test ...` runs as many.
+//! - `PEERAGE_SEEDS=100000 cargo test ...` runs as many. `PEERAGE_WORLDS` does so for this test alone.
 //! - `PEERAGE_SEED=17 cargo test -p peerage-tests --test simulation` runs that one alone and shows
 //!   the whole log of its events, also where no promise breaks.
 //!
@@ -41,7 +41,7 @@ fn every_promise_is_kept_in_every_world() {
         }
         return;
     }
-    let seeds = number("PEERAGE_SEEDS").unwrap_or(SEEDS);
+    let seeds = number("PEERAGE_SEEDS").or(number("PEERAGE_WORLDS")).unwrap_or(SEEDS);
     let started = Instant::now();
     let threads: Vec<_> =
         (0..THREADS).map(|part| thread::spawn(move || first_broken(part, seeds))).collect();

@@ -127,7 +127,7 @@ fn contradiction(twice: &BTreeMap<NodeId, u64>, roster: &Roster) -> Option<State
     let name = roster.name_of(node);
     let message = format!(
         "{name} signed two different changes as its change {seq}, which no unaltered agent does: its \
-         host may be taken over"
+         host may be taken over, or was set back together with its memory"
     );
     Some(State::new(message, format!("take it out: `peerage remove {name}`")))
 }

@@ -426,7 +426,7 @@ async fn receive<R: AsyncRead + Unpin>(
     replica: &ReplicaHandle,
 ) -> Result<(usize, bool), SyncError> {
     let (mut received, mut late, mut new) = (0, Vec::new(), Vec::new());
-    let mut late_bytes = 0;
+    let (mut late_bytes, mut flooding) = (0, BTreeSet::new());
     loop {
         // While the changes of one frame are put on disk, the next ones come and are verified.
         let merging = async {
@@ -441,14 +441,16 @@ async fn receive<R: AsyncRead + Unpin>(
             Ok((SyncFrame::Changes(Vec::new()), new))
         };
         let (all, (frame, next)) = tokio::try_join!(merging, reading)?;
-        let mut before = std::mem::replace(&mut new, next);
+        let before = std::mem::replace(&mut new, next);
         if !all {
             // Of who wrote far too much nothing is taken, and that is not the peer's fault.
-            let wanted = move |replica: &Replica| {
-                before.retain(|change| !replica.is_flooded_by(&change.dot.writer.node));
+            let part = move |replica: &Replica| -> (Vec<_>, Vec<_>) {
                 before
+                    .into_iter()
+                    .partition(|change| replica.is_flooded_by(&change.dot.writer.node))
             };
-            let wanted = replica.read_stored(wanted).await?;
+            let (flood, wanted) = replica.read_stored(part).await?;
+            flooding.extend(flood.iter().map(|change| change.dot.writer));
             late_bytes += wanted.iter().map(SignedChange::size_bytes).sum::<usize>();
             if late_bytes > LATE_BYTES_MAX {
                 return Err(SyncError::Abridged);
@@ -462,6 +464,10 @@ async fn receive<R: AsyncRead + Unpin>(
                 if !late.is_empty() && !replica.merge(late, false).await? {
                     return Err(SyncError::Abridged);
                 }
+                // There may be room by now, but what was not taken must not count as seen.
+                let taken = seen.vector.iter().filter(|(writer, _)| !flooding.contains(*writer));
+                let vector = Vec::from_iter(taken.map(|(writer, seq)| (*writer, *seq))).into();
+                let seen = Seen { vector, ..seen };
                 return Ok((received, replica.absorb(seen).await?));
             }
             _ => return Err(SyncError::Peer("said something out of turn")),

@@ -907,8 +907,8 @@ mod tests {
         let whole = SignedChange::sign(sample(&key), &key);
         let bytes = whole.bytes();
         let (envelope, _) = Envelope::of(&bytes).unwrap();
-        let value = |text: &str| Some(ByteBuf::from(codec::encode(&json!(text))));
-        for values in [vec![value("other")], vec![], vec![None, None]] {
+        let other = codec::encode(&json!("other"));
+        for values in [vec![Some(Bytes::new(&other))], vec![], vec![None, None]] {
             let bytes = envelope.with(&values).into();
             assert!(matches!(SignedChange::verify(bytes), Err(ChangeError::Content(_))));
         }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::change::SignedChange;
+use super::change::{QUOTED, SignedChange};
 use super::commit::{COMMIT_BYTES_MAX, COMMIT_CHANGES_MAX};
 use super::document::Undoing;
 use super::path::Path;
@@ -66,10 +66,21 @@ impl Deeds {
             || self.others.contains(&dot.writer.node)
     }
 
-    /// Those that are kept, the settings and the Data Center's own records alike.
+    /// Those that are kept, the settings and the Data Center's own records alike. Those that
+    /// are kept only as quotations count whatever their time.
     pub fn changes<'r>(&self, replica: &'r Replica) -> impl Iterator<Item = &'r SignedChange> {
         let keys = self.others.iter().chain([&self.node]);
-        keys.flat_map(|key| replica.signed_by(*key)).filter(|change| self.include(&change.dot))
+        let signed =
+            keys.flat_map(|key| replica.signed_by(*key)).filter(|change| self.include(&change.dot));
+        let quoting = replica.documents("@member/").flat_map(|(_, record)| record.siblings(QUOTED));
+        let is_theirs = |change: &&SignedChange| {
+            let signer = change.dot.writer.node;
+            (signer == self.node || self.others.contains(&signer))
+                && !replica.change(&change.dot).is_some_and(|kept| kept.is(change))
+        };
+        let quoted = quoting.filter_map(SignedChange::quoted).filter(is_theirs);
+        signed
+            .chain(BTreeMap::from_iter(quoted.map(|change| (change.hash(), change))).into_values())
     }
 
     /// What takes them back, document by document; at or below a path, if one is given.

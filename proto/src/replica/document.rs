@@ -331,6 +331,16 @@ impl Document {
         gone.iter().map(freed).sum()
     }
 
+    /// Whether a change had seen all siblings of the fields that it touches; of all fields, if it is a removal.
+    pub(super) fn was_seen_by(&self, change: &Change) -> bool {
+        let saw = |field: &Field| {
+            let seen = || change.based_on.get(field).into_iter().flatten();
+            self.siblings(field.as_str())
+                .all(|sibling| seen().any(|dot| dot.stands_for(&sibling.dot)))
+        };
+        if change.remove { self.fields.keys().all(saw) } else { change.touched().all(saw) }
+    }
+
     /// Whether a write to these fields would settle a conflict: a field has several siblings, or
     /// the document shows fields although a removal is in conflict with them.
     pub(super) fn is_contested<'a>(&self, mut fields: impl Iterator<Item = &'a Field>) -> bool {

@@ -399,6 +399,9 @@ impl Replica {
                 return Outputs { notify, ..Outputs::default() };
             }
             Some(held) if held.mark() <= change.mark() || !self.misses_values_of(&change) => {
+                if change.mark() < held.mark() && self.is_flooded_by(&change.dot.writer.node) {
+                    return Outputs { untaken: true, ..Outputs::default() };
+                }
                 return self.settle_twins(held, change, now);
             }
             None if self.knows(&change.dot) && !self.lacks(&change) => return Outputs::default(),
@@ -753,7 +756,9 @@ impl Replica {
     fn replace(&mut self, copy: &SignedChange) {
         let Dot { writer, seq } = &copy.dot;
         let logged = self.log.get_mut(writer).and_then(|log| log.get_mut(seq));
-        if let Some(change) = logged.or_else(|| self.settled.get_mut(&copy.dot)) {
+        if let Some(change) =
+            logged.or_else(|| self.settled.get_mut(&copy.dot)).filter(|held| held.is(copy))
+        {
             let before = change.size_bytes();
             *change = copy.clone();
             self.weigh(copy, copy.size_bytes(), before);
@@ -763,6 +768,10 @@ impl Replica {
     /// Counts the bytes of a change that came and went.
     fn weigh(&mut self, change: &SignedChange, more: usize, less: usize) {
         self.bytes = self.bytes + more - less;
+        if change.is_testimony() {
+            // Another node made its writer say this, and could make it look like a flood.
+            return;
+        }
         let node = change.dot.writer.node;
         let held = self.by_node.entry(node).or_default();
         *held = *held + more - less;

@@ -80,15 +80,24 @@ impl Register {
     }
 
     fn add(&mut self, change: &SignedChange) {
+        if self.siblings.is_empty() {
+            self.siblings = Siblings::One(change.clone());
+            return;
+        }
         let place = self.siblings.partition_point(|sibling| sibling.stamp() < change.stamp());
-        let mut siblings = self.siblings.to_vec();
+        let mut siblings = match std::mem::take(&mut self.siblings) {
+            Siblings::Others(others) => others.into_vec(),
+            Siblings::One(one) => vec![one],
+        };
+        siblings.reserve_exact(1);
         siblings.insert(place, change.clone());
-        self.siblings = siblings.into_iter().collect();
+        self.siblings = Siblings::Others(siblings.into());
     }
 
     /// Takes a change to a terminal field in, unless it is a sibling already. Answers whether it became one.
     pub(super) fn insert_terminal(&mut self, change: &SignedChange) -> bool {
-        let is_new = !self.holds(&change.dot);
+        let is_new =
+            self.siblings.binary_search_by_key(&change.stamp(), |sibling| sibling.stamp()).is_err();
         if is_new {
             self.add(change);
         }

@@ -21,7 +21,7 @@
 //! the limit that each writer checks against its own copy: each side of a partition can fill the
 //! room that was left when the partition began. After the heal the live changes may then exceed the
 //! limit. All history is forgotten then, and writes that add to the live changes are refused until
-//! these are below the limit again.
+//! these are below the limit again. Only a flood ends merging, too ([`Replica::is_flooded_by`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -150,7 +150,7 @@ impl Replica {
                 change.set.contains_key(*field)
                     && document.siblings(field).all(|said| said.dot.writer.node != writer)
             };
-            freed >= change.size_bytes()
+            freed >= change.size_bytes() && document.was_seen_by(change)
                 || change.path.is_of_member()
                     && self.names(&writer)
                     && ENDING_FIELDS.iter().any(ends_once)
@@ -213,6 +213,22 @@ impl Replica {
         &self,
         changes: impl Iterator<Item = &'c SignedChange> + Clone,
     ) -> Result<(), WriteError> {
+        let is_refused = |change: &&SignedChange| {
+            self.is_at_ceiling()
+                && !change.set.is_empty()
+                && !change.is_testimony()
+                && self.has_no_room_for(change)
+        };
+        if let Some(change) = changes.clone().find(is_refused) {
+            // No other node would take it.
+            let (of, bound) = (change.path.to_string(), self.whole_limit() * CEILING_FACTOR);
+            return Err(WriteError::Bound {
+                of,
+                what: "the bytes of all settings and records",
+                size: self.bytes,
+                bound,
+            });
+        }
         for reserved in [false, true] {
             let (pool, limit) = match reserved {
                 true => (&self.records, self.records_limit()),

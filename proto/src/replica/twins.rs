@@ -44,6 +44,8 @@ impl Replica {
         now: Now,
     ) -> Outputs {
         self.twice.entry(held.dot.writer.node).or_insert(held.dot.seq);
+        // The held change may be one that this process has just written.
+        self.sign();
         self.give_up_writer(&held);
         let record = Path::of_member(&held.dot.writer.node);
         let proof =

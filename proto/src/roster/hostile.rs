@@ -87,6 +87,11 @@ fn a_second_change_under_its_number_takes_back_no_admission_and_no_removal() {
         for node in [&witness, &late] {
             assert_eq!(standings(node), before);
             assert_eq!(node.signed_twice().get(&id(2)), Some(&1));
+            assert!(
+                Deeds::of(node, id(2), 8000, 9000)
+                    .changes(node)
+                    .any(|deed| deed.hash() == first.hash())
+            );
             assert!(!admission_chain(node, &id(n), 4).is_empty());
         }
         assert_eq!(witness.contents(), late.contents());

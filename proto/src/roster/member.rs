@@ -150,8 +150,11 @@ impl Member {
     /// names no member, unless it says that the node was removed. How the node stands follows from
     /// the records of all ([`removal`]).
     pub(super) fn read(id: NodeId, document: &Document) -> Option<Self> {
-        let quoted_name = || document.quoted(ADMITTED).last()?.set.get("name");
-        let given_name = match document.value("name").or_else(quoted_name).and_then(Value::as_str) {
+        // An admission that is only quoted still gives the node its name and its addresses.
+        let value = |field: &str| {
+            document.value(field).or_else(|| document.quoted(ADMITTED).last()?.set.get(field))
+        };
+        let given_name = match value("name").and_then(Value::as_str) {
             Some(name) if name.parse::<NodeName>().is_ok() => name.to_owned(),
             _ => format!("node-{}", id.short()),
         };
@@ -163,7 +166,7 @@ impl Member {
         };
         let admitted = place.as_ref().map_or(admission.stamp(), |place| place.admitted);
         let texts = |name: &str| {
-            let list = document.value(name).and_then(Value::as_array);
+            let list = value(name).and_then(Value::as_array);
             list.into_iter().flatten().filter_map(Value::as_str)
         };
         let addresses = texts("addresses").filter_map(|text| text.parse().ok());

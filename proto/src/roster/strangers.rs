@@ -29,5 +29,5 @@ pub fn strangers(replica: &Replica) -> BTreeSet<NodeId> {
     if !known.contains(&replica.node_id()) {
         return BTreeSet::new();
     }
-    replica.signers().filter(|node| !known.contains(node)).collect()
+    replica.signers().chain(admitted_by.into_keys()).filter(|node| !known.contains(node)).collect()
 }

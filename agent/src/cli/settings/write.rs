@@ -66,17 +66,8 @@ impl Given {
         match self {
             Self::Typed(value) => Ok(value),
             Self::Stdin => match prompt {
+                Some(field) => asked(field, console).map(Value::String),
                 None => Ok(Value::String(console.read_all()?)),
-                Some(prompt) => {
-                    let typed = console.secret(prompt)?.filter(|typed| !typed.is_empty());
-                    let nothing = || {
-                        ApiError::new(
-                            ErrorCode::BadRequest,
-                            format!("nothing was typed for {prompt}"),
-                        )
-                    };
-                    Ok(typed.ok_or_else(nothing)?.into())
-                }
             },
             // The file is kept to the last byte: a program reads later what was put in.
             Self::File(path) => match fs::read_to_string(&path) {
@@ -88,6 +79,19 @@ impl Given {
             },
         }
     }
+}
+
+/// Asks a person for a secret of one line.
+fn asked(field: &str, console: &mut Console) -> Result<String, Stop> {
+    let typed = console.secret(field)?.unwrap_or_default();
+    if ["", "{"].contains(&typed.trim()) || typed.starts_with("-----BEGIN") {
+        let error = ApiError::new(
+            ErrorCode::BadRequest,
+            format!("{field} was not set: type it in one line"),
+        );
+        return Err(error.hint(format!("give a secret of several lines by {field}=@FILE")).into());
+    }
+    Ok(typed)
 }
 
 impl FromStr for Assignment {

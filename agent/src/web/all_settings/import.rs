@@ -5,7 +5,9 @@ use axum::response::Response;
 use maud::html;
 use peerage_proto::access::{Area, Resource, Verb};
 use peerage_proto::api::apply::{Applied, ApplyDocuments, PlannedChange};
+use peerage_proto::api::{ApiError, ErrorCode};
 use serde::Deserialize;
+use tokio::task::spawn_blocking;
 
 use super::{Difference, SHOWN_MAX, page, preview, written};
 use crate::api::Answer;
@@ -33,8 +35,14 @@ pub(in crate::web) async fn apply(
     view: View,
     Form(Filled { text, seen }): Form<Filled>,
 ) -> Response {
+    if let Some(why) = view.why_not(Verb::modify(Area::Settings).on(Resource::Anywhere)) {
+        return view.failed(&ApiError::new(ErrorCode::Forbidden, why));
+    }
     let applying = async {
-        let documents = of_unnamed(&text.replace("\r\n", "\n"), "the text")?;
+        let text = text.replace("\r\n", "\n");
+        let read = spawn_blocking(move || of_unnamed(&text, "the text")).await;
+        let documents =
+            read.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))??;
         view.ask(ApplyDocuments { documents, dry_run: !seen, ..ApplyDocuments::default() }).await
     };
     match applying.await {
