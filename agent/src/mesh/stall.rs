@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
 use peerage_proto::bulk::{Trials, Wait, Watch};
@@ -108,9 +109,11 @@ async fn hold_back(pool: &Arc<Pool>, peer: &Arc<Peer>, since: Instant) {
             gauge.forget();
         }
     };
-    small_only(true);
     bulk.allow(pool.bulk_patience(peer) * 2);
     bulk.hold();
+    // The streams are reset first. Otherwise more large packets would fill the window that is for small ones.
+    yield_now().await;
+    small_only(true);
     pool.counters.stalls.add(1);
     tracing::debug!(peer = %peer.id.short(), path = %peer.path(), "nothing large gets through");
     let mut trials = Trials::new(Duration::ZERO);
