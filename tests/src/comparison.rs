@@ -37,10 +37,13 @@ impl Figures {
         Self { of, rows: Vec::new() }
     }
 
-    /// Adds a row with at least one figure, and shows it at once.
+    /// Adds at least one figure to a row, and shows it at once.
     pub fn add(&mut self, row: &str, unit: Unit, measured: Vec<f64>) {
         eprintln!("{}: {row}: {}", self.of, spread(unit, &measured));
-        self.rows.push((row.to_owned(), unit, measured));
+        match self.rows.iter_mut().find(|(name, ..)| name == row) {
+            Some((.., earlier)) => earlier.extend(measured),
+            None => self.rows.push((row.to_owned(), unit, measured)),
+        }
     }
 }
 

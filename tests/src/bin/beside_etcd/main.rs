@@ -24,7 +24,6 @@ use tokio::task::LocalSet;
 
 use etcd::Etcd;
 use peerage::Peerage;
-use side::Side;
 
 /// The groups of rows, in the order in which they are measured.
 const ROWS: [&str; 3] = ["one", "sustained", "many"];
@@ -56,11 +55,9 @@ fn main() -> ExitCode {
     let runtime = runtime.expect("a runtime can be made");
     let mut comparison = Comparison::with("etcd");
     for &nodes in &plan.nodes {
-        let figures = |side| Figures::new(format!("{side} at {nodes}"));
-        let ours = measure(|| Peerage::found(nodes), &plan, figures(OURS));
-        comparison.add(OURS, nodes, LocalSet::new().block_on(&runtime, ours));
-        let theirs = measure(|| Etcd::found(nodes), &plan, figures("etcd"));
-        comparison.add("etcd", nodes, LocalSet::new().block_on(&runtime, theirs));
+        let [ours, theirs] = LocalSet::new().block_on(&runtime, measure(nodes, &plan));
+        comparison.add(OURS, nodes, ours);
+        comparison.add("etcd", nodes, theirs);
     }
     println!("{comparison}");
     println!(
@@ -71,14 +68,35 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Measures all rows of the plan on one side. Each group finds a Data Center that holds nothing.
-async fn measure<S: Side>(found: impl Fn() -> S, plan: &Plan, mut figures: Figures) -> Figures {
+/// Measures all rows of the plan. Each group finds a Data Center that holds nothing. The sides take turns
+/// after each run, since the speed of a shared machine changes from one minute to the next.
+async fn measure(nodes: usize, plan: &Plan) -> [Figures; 2] {
+    let [mut ours, mut theirs] =
+        [OURS, "etcd"].map(|side| Figures::new(format!("{side} at {nodes}")));
     for row in &plan.rows {
         match row.as_str() {
-            "one" => one::one(&found(), &mut figures).await,
-            "sustained" => sustained::sustained(&found(), plan.runs, &mut figures).await,
-            _ => many::many(&found, plan.runs, &mut figures).await,
+            "one" => {
+                for _ in 0..plan.runs {
+                    one::one(&Peerage::found(nodes), &mut ours).await;
+                    one::one(&Etcd::found(nodes), &mut theirs).await;
+                }
+            }
+            "sustained" => {
+                let (peerage, etcd) = (Peerage::found(nodes), Etcd::found(nodes));
+                for connections in sustained::CONNECTIONS {
+                    for run in 0..plan.runs {
+                        sustained::sustained(&peerage, connections, run, &mut ours).await;
+                        sustained::sustained(&etcd, connections, run, &mut theirs).await;
+                    }
+                }
+            }
+            _ => {
+                for _ in 0..plan.runs {
+                    many::many(Peerage::found(nodes), &mut ours).await;
+                    many::many(Etcd::found(nodes), &mut theirs).await;
+                }
+            }
         }
     }
-    figures
+    [ours, theirs]
 }

@@ -17,35 +17,31 @@ fn documents(run: usize) -> Vec<(String, String)> {
     (0..DOCUMENTS).map(|i| (format!("bench/{i}"), text.clone())).collect()
 }
 
-/// Writes the documents, lets a node miss them, and starts it with them. Each time anew, since both sides keep
-/// what was written before.
-pub(crate) async fn many<S: Side>(found: &impl Fn() -> S, runs: usize, figures: &mut Figures) {
-    let (mut import, mut start, mut memory, mut missed) = (vec![], vec![], vec![], vec![]);
-    for _ in 0..runs {
-        let (mut side, first) = (found(), documents(0));
-        let started = Instant::now();
-        side.import(first).await;
-        import.push(DOCUMENTS as f64 / until_same(&side, started).await.as_secs_f64());
+/// Writes the documents, lets a node miss them, and starts it with them.
+pub(crate) async fn many(mut side: impl Side, figures: &mut Figures) {
+    let first = documents(0);
+    let started = Instant::now();
+    side.import(first).await;
+    let import = vec![DOCUMENTS as f64 / until_same(&side, started).await.as_secs_f64()];
 
-        let victim = side.victim().await;
-        let held = state(&side, victim).await;
-        side.kill(victim);
-        let started = Instant::now();
-        side.start(victim);
-        while state(&side, victim).await != held {
-            wait(started).await;
-        }
-        start.push(started.elapsed().as_secs_f64());
-        until_same(&side, started).await;
-        memory.push(own_bytes(side.pid(victim)));
-
-        side.kill(victim);
-        side.import(documents(1)).await;
-        until_same_but(&side, Some(victim), Instant::now()).await;
-        let started = Instant::now();
-        side.start(victim);
-        missed.push(until_same(&side, started).await.as_secs_f64());
+    let victim = side.victim().await;
+    let held = state(&side, victim).await;
+    side.kill(victim);
+    let started = Instant::now();
+    side.start(victim);
+    while state(&side, victim).await != held {
+        wait(started).await;
     }
+    let start = vec![started.elapsed().as_secs_f64()];
+    until_same(&side, started).await;
+    let memory = vec![own_bytes(side.pid(victim))];
+
+    side.kill(victim);
+    side.import(documents(1)).await;
+    until_same_but(&side, Some(victim), Instant::now()).await;
+    let started = Instant::now();
+    side.start(victim);
+    let missed = vec![until_same(&side, started).await.as_secs_f64()];
     figures.add("import of 10,000 documents of 1 kB, until all hold them", Unit::PerSecond, import);
     figures.add("start of a node that holds them, until it answers", Unit::Seconds, start);
     figures.add("its memory then, without what is in files", Unit::Bytes, memory);

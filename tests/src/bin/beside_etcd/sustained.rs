@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use crate::side::{Client, Side, until_same};
 
 /// How many connections write at the same time, spread over the nodes.
-const CONNECTIONS: [usize; 2] = [16, 192];
+pub(crate) const CONNECTIONS: [usize; 2] = [16, 192];
 
 /// For how long they write.
 const LASTS: Duration = Duration::from_secs(4);
@@ -17,33 +17,31 @@ const LASTS: Duration = Duration::from_secs(4);
 const KEYS: u64 = 64;
 
 /// Writes as fast as the nodes take it, and counts the time until all hold the same.
-pub(crate) async fn sustained(side: &impl Side, runs: usize, figures: &mut Figures) {
-    for connections in CONNECTIONS {
-        let mut rates = Vec::new();
-        for run in 0..runs {
-            let mut clients = Vec::new();
-            for connection in 0..connections {
-                clients.push(side.client(connection % side.nodes()).await.expect("it answers"));
-            }
-            let started = Instant::now();
-            let mut writers = JoinSet::new();
-            for (connection, mut client) in clients.into_iter().enumerate() {
-                writers.spawn_local(async move {
-                    let mut written = 0;
-                    while started.elapsed() < LASTS {
-                        let key = format!("bench/{connection}/{}", written % KEYS);
-                        client.write(&key, &format!("{run:03}{written:0253}")).await;
-                        written += 1;
-                    }
-                    written
-                });
-            }
-            let written: u64 = writers.join_all().await.into_iter().sum();
-            let took = until_same(side, started).await;
-            rates.push(written as f64 / took.as_secs_f64());
-        }
-        let row =
-            format!("sustained 256 B writes over {connections} connections, until all hold them");
-        figures.add(&row, Unit::PerSecond, rates);
+pub(crate) async fn sustained(
+    side: &impl Side,
+    connections: usize,
+    run: usize,
+    figures: &mut Figures,
+) {
+    let mut clients = Vec::new();
+    for connection in 0..connections {
+        clients.push(side.client(connection % side.nodes()).await.expect("it answers"));
     }
+    let started = Instant::now();
+    let mut writers = JoinSet::new();
+    for (connection, mut client) in clients.into_iter().enumerate() {
+        writers.spawn_local(async move {
+            let mut written = 0;
+            while started.elapsed() < LASTS {
+                let key = format!("bench/{connection}/{}", written % KEYS);
+                client.write(&key, &format!("{run:03}{written:0253}")).await;
+                written += 1;
+            }
+            written
+        });
+    }
+    let written: u64 = writers.join_all().await.into_iter().sum();
+    let took = until_same(side, started).await;
+    let row = format!("sustained 256 B writes over {connections} connections, until all hold them");
+    figures.add(&row, Unit::PerSecond, vec![written as f64 / took.as_secs_f64()]);
 }
