@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use peerage_tests::figures::quantile;
 use peerage_tests::hands::Hands;
 use peerage_tests::servers::{Protocol, Server};
 use peerage_tests::{Agent, Fleet};
@@ -73,8 +72,6 @@ pub(crate) fn programs(nodes: usize, runs: usize, cell: &mut impl FnMut(&str, St
             measured.push(until_all(&agents, started, |agent| says(file(agent), &text)));
         }
         cell(row, cell_ms(&measured));
-        let ms: Vec<f64> = measured.iter().map(|took| took.as_secs_f64() * 1e3).collect();
-        cell(&format!("{row}, p99"), format!("{:.0} ms", quantile(&ms, 0.99)));
     }
     let _server = turn_on_the_rest(&fleet[0]);
     idle::idle(&fleet, runs, &mut |row, figure| {
