@@ -122,12 +122,23 @@ fn unreadable(error: &rmp_serde::decode::Error) -> DecodeError {
 
 /// How many bytes a value takes as JSON.
 pub fn json_bytes(value: &serde_json::Value) -> usize {
-    // Without an early end the compiler looks at many bytes at once.
-    let is_escaped = |any: bool, byte: u8| any | (byte < b' ') | (byte == b'"') | (byte == b'\\');
     match value.as_str() {
-        Some(text) if !text.bytes().fold(false, is_escaped) => text.len() + 2,
+        Some(text) if !needs_escapes(text) => text.len() + 2,
         _ => serde_json::to_vec(value).expect("a value has a form in JSON").len(),
     }
+}
+
+/// Whether JSON escapes any byte of a text. It looks at eight bytes at once, which the compiler does not do in a
+/// program that is built to be small.
+fn needs_escapes(text: &str) -> bool {
+    let each = |byte: u8| u64::from_ne_bytes([byte; 8]);
+    // The subtraction sets the top bit of a byte that is below the bound.
+    let below = |word: u64, bound: u8| word.wrapping_sub(each(bound)) & !word & each(0x80);
+    let (words, rest) = text.as_bytes().as_chunks();
+    let words = words.iter().map(|word| u64::from_ne_bytes(*word));
+    words.chain(rest.iter().map(|byte| each(*byte))).any(|word| {
+        below(word, b' ') | below(word ^ each(b'"'), 1) | below(word ^ each(b'\\'), 1) != 0
+    })
 }
 
 /// How deep a JSON value nests; a scalar is 0.
@@ -204,7 +215,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn sizes_and_forms_are_told_without_making_them(text in "[\\x00-\\x7fé]{0,6}") {
+        fn sizes_and_forms_are_told_without_making_them(text in "[a-zé]{0,9}[\\x00-\\x7f]{0,3}[a-zé]{0,9}") {
             let value = Value::from(text);
             prop_assert_eq!(json_bytes(&value), value.to_string().len());
             let bytes = encode(&value);
