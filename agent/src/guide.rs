@@ -24,6 +24,7 @@ topics![
     "settings",
     "using-settings",
     "notifications",
+    "certificates",
     "rights",
     "when-something-fails",
     "monitoring",

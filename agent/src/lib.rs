@@ -5,15 +5,18 @@
 //! [`notices`] stand on them; [`membership`] carries between them while the node belongs to a Data
 //! Center; [`backup`] reads what was kept of one; [`node`] takes it in and out, and [`door`] says who gets
 //! past it; [`apply`] brings the settings to the programs of the host, and [`hands`] do for it what takes root;
+//! [`certs`] gets certificates, with [`acme`] and [`challenges`];
 //! [`api`] is what can be asked of the node, [`http`] and [`cli`] how; [`monitoring`] tells other systems how it
 //! is doing; [`guide`] is what people read about it; [`daemon`] puts it all together, and [`demo`] shows it.
 
 pub mod access;
+pub mod acme;
 pub mod admission;
 pub mod api;
 pub mod apply;
 pub mod backup;
 pub mod certs;
+pub mod challenges;
 pub mod cli;
 pub mod daemon;
 pub mod demo;

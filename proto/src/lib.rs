@@ -14,6 +14,7 @@ pub mod allowance;
 pub mod api;
 pub mod backoff;
 pub mod bulk;
+pub mod certs;
 pub mod codec;
 pub mod departure;
 pub mod door;

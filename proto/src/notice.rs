@@ -53,6 +53,8 @@ pub enum NoticeKind {
     Name,
     /// This node cannot join with the Join Information that it was configured with.
     Joins,
+    /// A certificate of this node fails to be ordered or deployed, or is about to end.
+    Certificates,
     /// Programs on this node do not get what is set.
     Mirror,
     /// A hook, a template, a storage or another consumer of settings fails on this node.
@@ -67,7 +69,7 @@ pub enum NoticeKind {
 
 impl NoticeKind {
     /// All kinds, the gravest first.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::Copy,
         Self::Ended,
         Self::Removal,
@@ -83,6 +85,7 @@ impl NoticeKind {
         Self::Invitation,
         Self::Name,
         Self::Joins,
+        Self::Certificates,
         Self::Mirror,
         Self::Consumers,
         Self::Notify,
@@ -108,6 +111,7 @@ impl NoticeKind {
             Self::Invitation => "invitation",
             Self::Name => "name",
             Self::Joins => "joins",
+            Self::Certificates => "certificates",
             Self::Mirror => "mirror",
             Self::Consumers => "consumers",
             Self::Notify => "notify",
@@ -134,6 +138,7 @@ impl NoticeKind {
             Self::Invitation => "nobody is in beyond the uses of an invitation any more",
             Self::Name => "nothing is wrong with this node's name any more",
             Self::Joins => "nothing keeps this node from joining any more",
+            Self::Certificates => "no certificate of this node needs a person any more",
             Self::Mirror => "programs on this node get what is set again",
             Self::Consumers => "nothing that uses settings fails on this node any more",
             Self::Notify => "no notifications fail on this node any more",

@@ -392,11 +392,13 @@ pub enum StreamKind {
     /// A call that the opener forwards for a caller, both ways: a frame that says who asks
     /// ([`crate::access::CallHead`]), an empty frame when the peer takes it, and then HTTP/1.1.
     Call,
+    /// A [`Question`](crate::certs::challenge::Question) about the challenges of a CA, both ways.
+    Challenge,
 }
 
 impl StreamKind {
     /// All kinds that this version knows.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Vitals,
         Self::Push,
         Self::Detour,
@@ -408,6 +410,7 @@ impl StreamKind {
         Self::Clock,
         Self::Call,
         Self::Cut,
+        Self::Challenge,
     ];
 
     /// The byte on the wire.
@@ -424,6 +427,7 @@ impl StreamKind {
             Self::Clock => 18,
             Self::Call => 19,
             Self::Cut => 20,
+            Self::Challenge => 21,
         }
     }
 
@@ -436,7 +440,7 @@ impl StreamKind {
     pub const fn frame_bytes_max(self) -> usize {
         match self {
             Self::Vitals => 64 * 1024,
-            Self::Notify => 128 * 1024,
+            Self::Notify | Self::Challenge => 128 * 1024,
             Self::Digest => DIGEST_BYTES_MAX,
             Self::Push | Self::Sync | Self::Cut => sync::FRAME_BYTES_MAX,
             Self::Detour => DETOUR_BYTES_MAX,

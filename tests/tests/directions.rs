@@ -27,6 +27,8 @@ const PROTO: &[(&str, &[&str])] = &[
         "api",
         &[
             "access",
+            "certs",
+            "id",
             "invitation",
             "metrics",
             "notice",
@@ -41,6 +43,13 @@ const PROTO: &[(&str, &[&str])] = &[
     ),
     ("backoff", &[]),
     ("bulk", &["backoff"]),
+    (
+        "certs",
+        &[
+            "address", "codec", "id", "identity", "replica", "roster", "sealing", "settings",
+            "time", "wire",
+        ],
+    ),
     ("codec", &[]),
     ("departure", &["id", "identity", "replica", "roster", "time"]),
     ("door", &["allowance"]),
@@ -72,15 +81,18 @@ const PROTO: &[(&str, &[&str])] = &[
 /// The rooms of `agent`, each with the rooms that it uses.
 const AGENT: &[(&str, &[&str])] = &[
     ("access", &["feed", "node", "repeats", "replica"]),
+    ("acme", &["outside"]),
     ("admission", &["host", "mesh", "repeats", "replica", "resolver", "store"]),
     (
         "api",
         &[
             "access",
+            "acme",
             "admission",
             "apply",
             "backup",
             "certs",
+            "challenges",
             "feed",
             "host",
             "membership",
@@ -106,7 +118,23 @@ const AGENT: &[(&str, &[&str])] = &[
         ],
     ),
     ("backup", &["store"]),
-    ("certs", &["host", "store"]),
+    (
+        "certs",
+        &[
+            "acme",
+            "challenges",
+            "feed",
+            "hands",
+            "host",
+            "membership",
+            "mesh",
+            "node",
+            "outside",
+            "replica",
+            "store",
+        ],
+    ),
+    ("challenges", &["hands", "membership", "mesh", "outside"]),
     ("cli", &["formats"]),
     ("demo", &["cli"]),
     ("door", &["admission", "host", "membership", "mesh", "node", "repeats", "replica"]),

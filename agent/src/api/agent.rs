@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use super::{Answer, Form, Reply, Serve, admit_operation};
 use crate::access::SignIn;
 use crate::apply::Programs;
-use crate::certs::WebCertificate;
+use crate::certs::{Certs, WebCertificate};
 use crate::host::links::LinksHandle;
 use crate::node::Node;
 
@@ -30,6 +30,7 @@ pub struct Agent {
     pub(super) web: WebStanding,
     /// What brings the settings to the programs of this host.
     pub(super) programs: Programs,
+    pub(super) certs: Certs,
     /// The turns for lists that are gathered from all members.
     pub(super) gathering: Arc<Semaphore>,
     /// The turns for backups.
@@ -61,10 +62,11 @@ impl Agent {
         sign_in: SignIn,
         web: WebStanding,
         programs: Programs,
+        certs: Certs,
     ) -> Self {
         let gathering = Arc::new(Semaphore::new(GATHERED_MAX));
         let backing_up = Arc::new(Semaphore::new(BACKUPS_AT_ONCE));
-        Self { node, links, sign_in, web, programs, gathering, backing_up }
+        Self { node, links, sign_in, web, programs, certs, gathering, backing_up }
     }
 
     /// The id of this node.

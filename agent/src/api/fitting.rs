@@ -242,7 +242,11 @@ fn check_by_own_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> An
 }
 
 /// The names that are of no node, and that the document did not have before.
-fn strangers(path: &Path, before: &settings::Fields, now: &settings::Fields) -> Vec<Fault> {
+pub(super) fn strangers(
+    path: &Path,
+    before: &settings::Fields,
+    now: &settings::Fields,
+) -> Vec<Fault> {
     let known: BTreeSet<String> =
         settings::nodes(path.as_str(), before).into_iter().map(|(_, name)| name).collect();
     // What is no id by now is the name of nobody.
@@ -257,7 +261,7 @@ fn strangers(path: &Path, before: &settings::Fields, now: &settings::Fields) -> 
 }
 
 /// An edit as it is meant, with the ids of the nodes that it names.
-fn as_meant(path: &Path, mut edit: Edit, roster: &Roster) -> Edit {
+pub(super) fn as_meant(path: &Path, mut edit: Edit, roster: &Roster) -> Edit {
     let id_of = |name: &str| match name.parse::<NodeId>() {
         Ok(_) => name.to_owned(),
         Err(_) => {
@@ -286,15 +290,15 @@ pub(super) fn faults(path: &str, fields: &Fields) -> Vec<String> {
     settings::faults(path, &fields).iter().map(told).collect()
 }
 
-fn fields_of(document: &Document) -> settings::Fields<'_> {
+pub(super) fn fields_of(document: &Document) -> settings::Fields<'_> {
     document.fields().map(|(field, value, _)| (field.as_str(), value)).collect()
 }
 
-fn refs(fields: &BTreeMap<String, Value>) -> settings::Fields<'_> {
+pub(super) fn refs(fields: &BTreeMap<String, Value>) -> settings::Fields<'_> {
     fields.iter().map(|(name, value)| (name.as_str(), value)).collect()
 }
 
-fn after(document: Option<&Document>, edit: &Edit) -> BTreeMap<String, Value> {
+pub(super) fn after(document: Option<&Document>, edit: &Edit) -> BTreeMap<String, Value> {
     if edit.remove {
         return BTreeMap::new();
     }
@@ -305,7 +309,7 @@ fn after(document: Option<&Document>, edit: &Edit) -> BTreeMap<String, Value> {
     stays.chain(set).collect()
 }
 
-fn unfit(path: &Path, wrong: &[Fault]) -> ApiError {
+pub(super) fn unfit(path: &Path, wrong: &[Fault]) -> ApiError {
     let told = wrong.iter().take(NAMED_MAX).map(Fault::to_string).collect::<Vec<_>>().join("; ");
     let more = match wrong.len().saturating_sub(NAMED_MAX) {
         0 => String::new(),

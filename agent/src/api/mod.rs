@@ -11,6 +11,7 @@ mod agent;
 mod applying;
 mod backup;
 mod calls;
+mod certs;
 mod deeds;
 mod due;
 mod effects;

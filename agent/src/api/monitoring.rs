@@ -47,6 +47,8 @@ pub struct Figures {
     /// When the certificate of its pages ends, in milliseconds since 1970; `None` where there are no
     /// pages.
     pub certificate_expires_ms: Option<u64>,
+    /// The same for each certificate of the settings that this node has, by name.
+    pub certificates: Vec<(String, u64)>,
 }
 
 impl Agent {
@@ -79,7 +81,16 @@ impl Agent {
             WebStanding::Serving { certificate, .. } => certificate.current().await.ok(),
             WebStanding::Off | WebStanding::Failed(_) => None,
         };
+        let fleet = self.certs.office().map(|office| office.fleet());
+        let certificates = fleet.iter().flat_map(|fleet| {
+            fleet.catalog.slots_of(fleet.me, &fleet.roster).filter_map(|slot| {
+                let until_ms = fleet.catalog.record(&slot).issued.as_ref()?.leaf.until_ms;
+                (!fleet.catalog.spec(&slot.name).ok()?.disable).then_some((slot.name, until_ms))
+            })
+        });
+        let certificates = certificates.collect();
         Ok(Figures {
+            certificates,
             status: status::status(self, &members).await?,
             members,
             mesh: self.node.mesh().totals(),

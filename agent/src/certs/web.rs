@@ -2,6 +2,7 @@
 //!
 //! Without another one the node makes its own: with an ECDSA key, since browsers refuse Ed25519, for
 //! its name and all its addresses. It is made anew when one is added, and a month before it ends.
+//! A certificate of the settings with `web=true` takes its place.
 //! Where the configuration names files, their certificate is used, also after they have changed. All
 //! this is looked at when somebody connects or asks, so an idle node does nothing for it.
 
@@ -17,14 +18,15 @@ use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsag
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::sign::CertifiedKey;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
-use sha2::{Digest, Sha256};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::validity::expires_ms;
+use super::choice::Choice;
+use super::{vault, x509};
 use crate::host::clock::{Clock, rfc3339};
 use crate::store::{Store, StoreError, Write};
 
@@ -106,6 +108,8 @@ struct Shared {
     store: Store,
     clock: Clock,
     state: Mutex<State>,
+    /// The certificate that the settings give the pages.
+    given: watch::Sender<Option<Arc<Current>>>,
 }
 
 #[derive(Default)]
@@ -136,7 +140,24 @@ impl WebCertificate {
     pub fn new(source: Source, kept: Option<&Vec<u8>>, store: Store, clock: Clock) -> Self {
         let kept = kept.and_then(|kept| codec::decode(kept, KEPT_BYTES_MAX).ok());
         let state = Mutex::new(State { kept, ..State::default() });
-        Self(Arc::new(Shared { source, store, clock, state }))
+        Self(Arc::new(Shared { source, store, clock, state, given: watch::Sender::default() }))
+    }
+
+    /// Uses these pairs for new connections, in place of the node's own. Open connections go on.
+    pub(super) fn replace(&self, pairs: &[vault::Pair]) -> Result<(), String> {
+        let mut all = Vec::new();
+        for pair in pairs {
+            let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).map_err(x509::unmade)?;
+            all.push((x509::certificates(&pair.chain)?, key));
+        }
+        let given = used(all).map_err(|error| error.to_string())?;
+        self.0.given.send_replace(Some(given.into()));
+        Ok(())
+    }
+
+    /// Goes back to the node's own certificate.
+    pub(super) fn withdraw(&self) {
+        self.0.given.send_replace(None);
     }
 
     /// The certificate as it is now. Where a new one cannot be had, the last one goes on.
@@ -144,6 +165,9 @@ impl WebCertificate {
     /// # Errors
     /// [`CertificateError`], where there was none before.
     pub async fn current(&self) -> Result<Arc<Current>, CertificateError> {
+        if let (Source::Own(_), Some(given)) = (&self.0.source, &*self.0.given.borrow()) {
+            return Ok(given.clone());
+        }
         let mut state = self.0.state.lock().await;
         let is_new = state.looked.is_some_and(|looked| looked.elapsed() < LOOKED_FOR);
         if let Some(current) = state.current.clone().filter(|_| is_new) {
@@ -208,7 +232,7 @@ impl WebCertificate {
                 (own.names, vec![CertificateDer::from(own.certificate.into_vec())], key.into())
             }
         };
-        let current = Arc::new(used(chain, key)?);
+        let current = Arc::new(used(vec![(chain, key)])?);
         info!(
             fingerprint = current.fingerprint,
             until = rfc3339(current.expires_ms),
@@ -261,6 +285,10 @@ fn make(names: &[String], now_ms: u64) -> Result<Kept, rcgen::Error> {
     })
 }
 
+fn expires_ms(certificate: &[u8]) -> Option<u64> {
+    Some(x509::leaf(certificate).ok()?.until_ms)
+}
+
 /// The year, the month and the day of this time.
 fn day(ms: u64) -> (i32, u8, u8) {
     let text = rfc3339(ms);
@@ -294,22 +322,23 @@ fn read(certificate: &Path, key: &Path) -> Result<Pair, CertificateError> {
     Ok((chain, key))
 }
 
-fn used(
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-) -> Result<Current, CertificateError> {
-    let first = chain.first().map(|first| first.to_vec()).unwrap_or_default();
-    let hash: Vec<String> =
-        Sha256::digest(&first).iter().map(|byte| format!("{byte:02X}")).collect();
+/// What TLS needs of these pairs. The first one is the main one.
+fn used(pairs: Vec<Pair>) -> Result<Current, CertificateError> {
+    let first = pairs.first().and_then(|(chain, _)| chain.first()).map(|it| it.to_vec());
+    let (first, mut all) = (first.unwrap_or_default(), Vec::new());
     let provider = Arc::new(rustls::crypto::ring::default_provider());
+    for (chain, key) in pairs {
+        let leaf = chain.first().and_then(|leaf| x509::leaf(leaf).ok()).unwrap_or_default();
+        all.push((leaf.names, Arc::new(CertifiedKey::from_der(chain, key, &provider)?)));
+    }
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_no_client_auth()
-        .with_single_cert(chain, key)?;
+        .with_cert_resolver(Arc::new(Choice(all)));
     config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
     Ok(Current {
         config: Arc::new(config),
-        fingerprint: hash.join(":"),
+        fingerprint: x509::fingerprint(&first),
         expires_ms: expires_ms(&first).unwrap_or(0),
     })
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use clap::CommandFactory;
 use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate};
+use peerage_proto::api::certs::{DIRECTORIES, ListAccounts, ListCerts, ListPlugins};
 use peerage_proto::api::members::ListMembers;
 use peerage_proto::api::schema::ListSections;
 use peerage_proto::api::settings::{GetDocument, ListDocuments};
@@ -75,6 +76,60 @@ pub(super) fn assignments() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
         let fields = fields_of_document().into_iter();
         offered(fields.map(|(name, about)| (format!("{name}="), about)), current)
+    })
+}
+
+/// Offers the fields of all types of a section, with an `=` behind each.
+pub(super) fn assignments_of(section: &'static str) -> ArgValueCompleter {
+    ArgValueCompleter::new(move |current: &OsStr| {
+        let sections = ask(&ListSections { section: section.to_owned() }).unwrap_or_default();
+        let own = sections.iter().flat_map(|section| &section.types).flat_map(|one| &one.fields);
+        let all = own.chain(sections.iter().flat_map(|section| &section.fields));
+        let all = all.map(|field| (format!("{}=", field.name), field.about.clone()));
+        offered(BTreeSet::from_iter(all).into_iter(), current)
+    })
+}
+
+/// Offers the types of a section.
+pub(super) fn types_of(section: &'static str) -> ArgValueCompleter {
+    names(move || {
+        let sections = ask(&ListSections { section: section.to_owned() })?.into_iter();
+        Some(sections.flat_map(|section| section.types).map(|one| one.name).collect())
+    })
+}
+
+/// Offers the certificates.
+pub(super) fn certs() -> ArgValueCompleter {
+    names(|| Some(ask(&ListCerts {})?.into_iter().map(|cert| cert.name).collect()))
+}
+
+/// Offers the ACME plugins.
+pub(super) fn plugins() -> ArgValueCompleter {
+    names(|| Some(ask(&ListPlugins {})?.into_iter().map(|plugin| plugin.name).collect()))
+}
+
+/// Offers the ACME accounts.
+pub(super) fn accounts() -> ArgValueCompleter {
+    names(account_names)
+}
+
+/// Offers the ACME accounts, and the Data Center's own CA.
+pub(super) fn issuers() -> ArgValueCompleter {
+    names(|| Some([account_names()?, vec!["internal".to_owned()]].concat()))
+}
+
+/// Offers the CAs that are known by name.
+pub(super) fn directories() -> ArgValueCompleter {
+    names(|| Some(DIRECTORIES.map(|(name, _)| name.to_owned()).into()))
+}
+
+fn account_names() -> Option<Vec<String>> {
+    Some(ask(&ListAccounts {})?.into_iter().map(|account| account.name).collect())
+}
+
+fn names(all: impl Fn() -> Option<Vec<String>> + Send + Sync + 'static) -> ArgValueCompleter {
+    ArgValueCompleter::new(move |current: &OsStr| {
+        offered(all().into_iter().flatten().map(|name| (name, String::new())), current)
     })
 }
 

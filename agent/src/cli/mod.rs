@@ -8,6 +8,7 @@ mod agent;
 mod answerer;
 mod api_token;
 mod backup;
+mod certs;
 mod client;
 mod completion;
 pub mod config;
@@ -153,6 +154,15 @@ pub enum Command {
     /// Read and write the settings of the Data Center
     #[command(subcommand)]
     Settings(settings::SettingsCommand),
+    /// Order, renew and deploy certificates
+    #[command(subcommand, after_help = certs::cert::EXAMPLES)]
+    Cert(certs::cert::CertCommand),
+    /// Manage the ACME accounts and plugins with which all nodes order certificates
+    #[command(subcommand, after_help = certs::ACME_EXAMPLES)]
+    Acme(certs::AcmeCommand),
+    /// Manage the Data Center's own certificate authority
+    #[command(subcommand, after_help = certs::ca::EXAMPLES)]
+    Ca(certs::ca::CaCommand),
     /// Tell what happened
     Events(events::EventsArgs),
     /// Print a link that signs you in to this node's pages
@@ -241,6 +251,9 @@ pub async fn run(
         Command::Restore(args) => restore::restore(args, &client, console).await,
         Command::Leave(args) => leave::leave(args, &client, console).await,
         Command::Settings(command) => settings::run(command, &client, console).await,
+        Command::Cert(command) => certs::cert::run(command, &client, console).await,
+        Command::Acme(command) => certs::acme(command, &client, console).await,
+        Command::Ca(command) => certs::ca::run(command, &client, console).await,
         Command::Events(args) => events::events(args, &client, console).await,
         Command::Ui => ui::ui(&client, console).await,
         Command::User(command) => user::run(command, &client, console).await,

@@ -21,6 +21,6 @@ pub(super) async fn ui(client: &Client, console: &mut Console) -> Outcome {
         console.say("the same at the other addresses of this node:");
         link.others.iter().for_each(|url| console.say(format_args!("  {url}")));
     }
-    console.say("the browser warns of the certificate; `peerage status` shows its fingerprint");
+    console.say("if the browser warns of the certificate, `peerage status` shows its fingerprint");
     Ok(())
 }

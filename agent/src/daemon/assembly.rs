@@ -21,7 +21,7 @@ use crate::host::clock::Clock;
 use crate::host::links::NetworkLook;
 use crate::membership::Inbound;
 use crate::membership::vitals::host::Look;
-use crate::mesh::{Bind, Mesh, Message, Places, Router, Underlay};
+use crate::mesh::{Bind, Mesh, Message, Places, Router, Session, Underlay};
 use crate::node::{KeyPlace, META_BOOT, META_PORT, Node, NodeParts, OwnName};
 use crate::notices::{Notices, watch_disk};
 use crate::store::{Image, Store, StoreError, Write};
@@ -72,6 +72,8 @@ pub struct Assembled {
     pub calls: Calls,
     /// What other members say of notifications.
     pub dispatches: mpsc::Receiver<Message>,
+    /// The sessions of members that want challenges of a CA answered.
+    pub challenges: mpsc::Receiver<Session>,
     /// Receives the cause when its disk fails for good.
     pub breaks: mpsc::Receiver<Arc<str>>,
 }
@@ -117,6 +119,7 @@ pub async fn assemble(ground: Ground) -> anyhow::Result<Assembled> {
     let joiners = router.joins(JOINERS_MAX);
     let calls = Calls::new(router.sessions(StreamKind::Call, CALLS_MAX));
     let dispatches = router.messages(StreamKind::Notify, MESSAGES_MAX);
+    let challenges = router.sessions(StreamKind::Challenge, CALLS_MAX);
     let known = membership.subscribe();
     let lookup = move |peer| {
         let roster = known.borrow().as_ref().map(|membership| membership.roster());
@@ -151,7 +154,7 @@ pub async fn assemble(ground: Ground) -> anyhow::Result<Assembled> {
     tokio::spawn(serve_joiners(node.clone(), clock, bind, joiners));
     tokio::spawn(watch_disk(store.clone(), node.notices().clone()));
     tokio::spawn(check_journal(store, node.notices().clone()));
-    Ok(Assembled { node, calls, dispatches, breaks })
+    Ok(Assembled { node, calls, dispatches, challenges, breaks })
 }
 
 /// The number of this start: higher than all before, also where the disk was rolled back.

@@ -129,17 +129,20 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
         image,
         key_place: Some(KeyPlace { folder: config.data_dir.clone(), replaced }),
     };
-    let Assembled { node, calls, dispatches, mut breaks } = assemble(ground).await?;
+    let Assembled { node, calls, dispatches, challenges, mut breaks } = assemble(ground).await?;
     let shutdown = CancellationToken::new();
     let rights = Rights::new(node.clone(), config.group, GROUPS.into());
     let sign_in = SignIn::new(node.clone(), rights);
     let at = config.web.listen.address(config.listen, bound);
     let certificate = certificate(&config.web, at, &node, kept_web.as_ref(), store.clone(), clock);
-    let (standing, web) = listening::bind_web(&config.web, config.listen, bound, certificate).await;
+    let (standing, web) =
+        listening::bind_web(&config.web, config.listen, bound, certificate.clone()).await;
     let web_port = web.as_ref().and_then(|web| Some(web.listener.local_addr().ok()?.port()));
     let hands = Hands::at(config.hands);
+    let certs =
+        certs::Certs::spawn(node.clone(), hands.clone(), &config.data_dir, certificate, challenges);
     let programs = Programs::new(config.mirror, config.credentials, hands, &config.data_dir);
-    let agent = Agent::new(node.clone(), links, sign_in, standing, programs.clone());
+    let agent = Agent::new(node.clone(), links, sign_in, standing, programs.clone(), certs);
     programs.keep(&node, agent.sign_in().rights(), monitoring::meter(agent.clone()), dispatches);
     let pages =
         web::pages(agent.clone()).merge(monitoring::routes(agent.clone(), config.web.metrics_open));

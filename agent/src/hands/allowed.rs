@@ -9,9 +9,12 @@ use std::path::{Path, PathBuf};
 use peerage_proto::hands::Followed;
 use serde::Deserialize;
 
+use super::dns::Hook;
 use super::following::Follow;
+use super::listening::Port;
 use super::mounting::Mounts;
 use super::running::Command;
+use super::webroot::Webroots;
 
 /// Where it stands, unless `peerage hands` is told otherwise.
 pub const FILE: &str = "/etc/peerage/hands.toml";
@@ -32,6 +35,13 @@ pub(super) struct Allowed {
     sections: BTreeMap<String, Follow>,
     /// Where storages may lie; `None` where the host sets up none.
     pub(super) storage: Option<Mounts>,
+    /// Where the agent may listen for http-01; `None` where it may not.
+    #[serde(rename = "http-01")]
+    port: Option<Port>,
+    #[serde(default)]
+    webroot: Webroots,
+    #[serde(default, rename = "dns")]
+    hooks: BTreeMap<String, Hook>,
     /// The file itself, for messages.
     #[serde(skip)]
     source: PathBuf,
@@ -72,7 +82,8 @@ impl Allowed {
             wrong(&format_args!("makes no sense: {}", error.to_string().trim()))
         })?;
         let of_storages = said.storage.iter().flat_map(|mounts| &mounts.folders);
-        for folder in said.folders.iter().map(|folder| &folder.path).chain(of_storages) {
+        let of_files = said.folders.iter().map(|folder| &folder.path);
+        for folder in of_files.chain(of_storages).chain(&said.webroot.folders) {
             if !folder.is_absolute() {
                 let folder = folder.display();
                 return Err(wrong(&format_args!(
@@ -90,10 +101,17 @@ impl Allowed {
                 return Err(wrong(&format_args!("is wrong in [follow.{name}]: it {fault}")));
             }
         }
+        for (name, hook) in &said.hooks {
+            if let Some(fault) = hook.fault() {
+                return Err(wrong(&format_args!("is wrong in [dns.{name}]: it {fault}")));
+            }
+        }
+        let of_hooks =
+            said.hooks.iter().flat_map(|(name, hook)| hook.commands().map(move |one| (name, one)));
         let of_sections =
             said.sections.iter().filter_map(|(name, one)| Some((name, one.command()?)));
         let listed = said.commands.iter().map(|(name, command)| (name, command.clone()));
-        for (name, command) in listed.chain(of_sections) {
+        for (name, command) in listed.chain(of_sections).chain(of_hooks) {
             if command.run.first().is_none_or(String::is_empty) {
                 return Err(wrong(&format_args!("names no program for {name}")));
             }
@@ -119,6 +137,37 @@ impl Allowed {
         self.commands.get(name).ok_or_else(|| {
             format!(
                 "this node allows no command {name}: root can list it in {} as [command.{name}]",
+                self.source.display()
+            )
+        })
+    }
+
+    /// The port of http-01, or words that say how to allow it.
+    pub(super) fn port(&self) -> Result<&Port, String> {
+        self.port.as_ref().ok_or_else(|| {
+            format!(
+                "this node does not let the agent listen on port 80: root allows it with [http-01] in {}",
+                self.source.display()
+            )
+        })
+    }
+
+    /// A listed webroot, or words that say how to list it.
+    pub(super) fn webroot(&self, root: &Path) -> Result<&PathBuf, String> {
+        self.webroot.folders.iter().find(|listed| *listed == root).ok_or_else(|| {
+            format!(
+                "this node allows no webroot {}: root can list it in {} in `folders` of [webroot]",
+                root.display(),
+                self.source.display()
+            )
+        })
+    }
+
+    /// A listed DNS hook, or words that say how to list it.
+    pub(super) fn hook(&self, name: &str) -> Result<&Hook, String> {
+        self.hooks.get(name).ok_or_else(|| {
+            format!(
+                "this node allows no DNS hook {name}: root can list it in {} as [dns.{name}]",
                 self.source.display()
             )
         })

@@ -1,6 +1,8 @@
 //! How the agent asks its hands.
 
 use std::io;
+use std::net::TcpListener;
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::allowed::{FILE, TIMEOUT_SECONDS_MAX};
+use super::listening;
 
 /// How long an answer may take. Commands have a shorter bound of their own.
 const ANSWER_MAX: Duration = Duration::from_secs(2 * TIMEOUT_SECONDS_MAX + 60);
@@ -66,8 +69,26 @@ impl Hands {
         }
     }
 
-    /// `None` where nobody listens.
+    /// A listener on the port of http-01, which does not block. The port is free again when it is dropped.
+    ///
+    /// # Errors
+    /// Root does not allow it, or the port is in use; the words say what to do.
+    pub async fn listen(&self) -> Result<TcpListener, String> {
+        match self.reply(&Request::Listen).await?.ok_or(MISSING)? {
+            (Answer::Failed(why), _) => Err(why),
+            (_, Some(socket)) => Ok(socket.into()),
+            (_, None) => {
+                Err("the socket did not arrive: the agent may have too many open files".to_owned())
+            }
+        }
+    }
+
     async fn answer(&self, request: &Request) -> Result<Option<Answer>, String> {
+        Ok(self.reply(request).await?.map(|(answer, _)| answer))
+    }
+
+    /// `None` where nobody listens.
+    async fn reply(&self, request: &Request) -> Result<Option<Reply>, String> {
         let hands = "the process that does it for the agent (peerage hands)";
         match timeout(ANSWER_MAX, self.exchange(request)).await {
             Ok(Ok(answer)) => Ok(Some(answer)),
@@ -77,19 +98,20 @@ impl Hands {
         }
     }
 
-    async fn exchange(&self, request: &Request) -> io::Result<Answer> {
+    async fn exchange(&self, request: &Request) -> io::Result<Reply> {
         let mut stream = UnixStream::connect(&self.socket).await?;
         let mut line = serde_json::to_vec(request)?;
         line.push(b'\n');
         stream.write_all(&line).await?;
-        let mut answer = Vec::new();
+        let (first, socket) = listening::receive(&stream).await?;
+        let mut answer = vec![first];
         BufReader::new(stream).take(ANSWER_BYTES_MAX).read_until(b'\n', &mut answer).await?;
-        if answer.is_empty() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        Ok(serde_json::from_slice(&answer)?)
+        Ok((serde_json::from_slice(&answer)?, socket))
     }
 }
+
+/// An answer, and the socket that came with it.
+type Reply = (Answer, Option<OwnedFd>);
 
 fn is_missing(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)

@@ -7,11 +7,14 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Component, Path};
 
-use rustix::fs::{CWD, Mode, OFlags, mkdirat, openat};
+use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, mkdirat, openat, unlinkat};
 use rustix::io::Errno;
 
 /// The mode of a folder that is made on the way.
 const MODE: Mode = Mode::from_raw_mode(0o755);
+
+/// How many entries a folder may have whose names are read.
+const ENTRIES_MAX: usize = 10_000;
 
 /// The place of a folder that is there, by its whole path.
 pub(super) fn find(path: &Path) -> io::Result<OwnedFd> {
@@ -35,6 +38,29 @@ pub(super) fn open(place: OwnedFd) -> io::Result<OwnedFd> {
     Ok(openat(place, ".", OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?)
 }
 
+/// The names in an open folder. It is an error if there are more than [`ENTRIES_MAX`].
+pub(super) fn names(folder: &OwnedFd) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in Dir::read_from(folder)? {
+        if names.len() == ENTRIES_MAX {
+            return Err(io::Error::other(format!(
+                "a folder there has {ENTRIES_MAX} entries: remove the old ones"
+            )));
+        }
+        names.push(entry?.file_name().to_string_lossy().into_owned());
+    }
+    Ok(names)
+}
+
+/// Removes a file or a link. Answers with whether it was there.
+pub(super) fn unlink(folder: &OwnedFd, name: impl AsRef<Path>) -> io::Result<bool> {
+    match unlinkat(folder, name.as_ref(), AtFlags::empty()) {
+        Ok(()) => Ok(true),
+        Err(Errno::NOENT) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// This takes no right to read the folder, which a server may deny to root.
 fn enter(above: impl AsFd, name: &Path, creates: bool) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -45,9 +71,10 @@ fn enter(above: impl AsFd, name: &Path, creates: bool) -> io::Result<OwnedFd> {
             Ok(()) | Err(Errno::EXIST) => Ok(found()?),
             Err(error) => Err(error.into()),
         },
-        Err(Errno::NOENT) => {
-            Err(io::Error::other(format!("there is no folder {}", name.display())))
-        }
+        Err(Errno::NOENT) => Err(io::Error::new(
+            io::ErrorKind::NotFound,
+            format!("there is no folder {}", name.display()),
+        )),
         Err(Errno::LOOP | Errno::NOTDIR) => Err(io::Error::other(format!(
             "{} is no folder, and no link is followed",
             name.display()

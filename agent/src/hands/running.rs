@@ -55,6 +55,8 @@ pub(super) struct With<'a> {
     pub(super) file: Option<&'a Path>,
     /// What it reads on its standard input.
     pub(super) input: &'a str,
+    /// Its variables, beside `PATH` and `LANG`.
+    pub(super) environment: &'a [(&'a str, &'a str)],
     /// Whether it may print secrets, which belong into no log and no message.
     pub(super) has_secrets: bool,
     /// Whether the caller gets what it prints, as one line, and the log says nothing of it.
@@ -69,7 +71,7 @@ pub(super) async fn run(name: &str, command: &Command, with: With<'_>) -> Result
     let judged = with.file.map(Path::to_string_lossy).unwrap_or_default();
     let words: Vec<_> = command.run.iter().map(|word| word.replace(FILE, &judged)).collect();
     let failed = |why: &dyn std::fmt::Display| format!("the command {name} {why}");
-    let (mut child, output) = start(&words)
+    let (mut child, output) = start(&words, with.environment)
         .map_err(|error| failed(&format_args!("cannot be started ({}): {error}", words[0])))?;
     let (printed, last) = watch::channel(String::new());
     let logged_as = (!with.is_quiet).then(|| name.to_owned());
@@ -101,11 +103,12 @@ pub(super) async fn run(name: &str, command: &Command, with: With<'_>) -> Result
 }
 
 /// Starts it in a process group of its own, with one pipe for all that it prints.
-fn start(words: &[String]) -> io::Result<(Child, pipe::Receiver)> {
+fn start(words: &[String], environment: &[(&str, &str)]) -> io::Result<(Child, pipe::Receiver)> {
     let (output, printed) = io::pipe()?;
     let child = tokio::process::Command::new(&words[0])
         .args(&words[1..])
         .env_clear()
+        .envs(environment.iter().copied())
         .env("PATH", PATH)
         .env("LANG", "C.UTF-8")
         .current_dir("/")

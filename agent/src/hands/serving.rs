@@ -25,6 +25,7 @@ use super::allowed::Allowed;
 use super::mounting::{Mounted, set_up};
 use super::running::{self, Command, With, run};
 use super::writing::Draft;
+use super::{deploying, listening, webroot};
 
 /// After how long without a request the process ends, where systemd starts it again for the next one.
 const IDLE: Duration = Duration::from_secs(30);
@@ -60,7 +61,7 @@ pub fn serve(options: Options) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let listener = UnixListener::from_std(listener)?;
-        let work = Arc::new(Work { file: options.file, turns: Mutex::default() });
+        let work = Work::listed_in(options.file);
         let mut under_way = JoinSet::new();
         loop {
             if under_way.len() >= AT_ONCE {
@@ -118,15 +119,19 @@ fn bind(socket: &Path) -> anyhow::Result<Listener> {
 
 /// What all requests share.
 #[derive(Debug)]
-struct Work {
+pub(super) struct Work {
     file: PathBuf,
     /// Who writes in a folder, or runs a command that was asked for: one at a time for each of them.
     turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 impl Work {
+    pub(super) fn listed_in(file: PathBuf) -> Arc<Self> {
+        Arc::new(Self { file, turns: Mutex::default() })
+    }
+
     /// Answers one request.
-    async fn answer(self: Arc<Self>, mut stream: UnixStream) {
+    pub(super) async fn answer(self: Arc<Self>, mut stream: UnixStream) {
         let outcome = match read(&mut stream).await {
             Ok(request) => self.carry_out(request, &stream).await,
             Err(why) => Err(why),
@@ -203,6 +208,32 @@ impl Work {
                 }
                 outcome?
             }
+            Request::Deploy(cert) => {
+                check_plain(&cert.folder)?;
+                let link = cert.folder.join(deploying::CURRENT);
+                let listed = allowed.folder(&link, true)?.path.clone();
+                let _turn = self.folder_turn(&listed).await;
+                at_place(&cert.folder.clone(), move || deploying::deploy(&listed, &cert)).await?
+            }
+            Request::Listen => {
+                let passed = listening::pass(stream, allowed.port()?.open()?).await;
+                passed.map_err(|error| format!("the socket cannot be passed: {error}"))?;
+                true
+            }
+            Request::Webroot { root, token, text } => {
+                let listed = allowed.webroot(&root)?.clone();
+                let _turn = self.folder_turn(&listed).await;
+                at_place(&root, move || webroot::publish(&listed, &token, text)).await?
+            }
+            Request::Dns(change) => {
+                let hook = allowed.hook(&change.hook)?;
+                // Many hooks read a whole record or zone and write it back, so two at once would lose a value.
+                let _turn = self.turn(format!("dns {}", change.hook)).await;
+                if change.is_added && has_hung_up(stream) {
+                    return Err(format!("dns.{}: the agent that asked is gone", change.hook));
+                }
+                hook.change(&change).await?
+            }
         };
         Ok(Answer::Done { changed })
     }
@@ -261,14 +292,7 @@ impl Work {
     /// A file with its place, for as long as nobody else writes in its folder.
     async fn draft(&self, allowed: &Allowed, file: NewFile) -> Result<(Arc<Draft>, Turn), String> {
         let folder = allowed.folder(&file.path, file.has_secrets)?.path.clone();
-        // It may become a part of a command line.
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@:".contains(c);
-        if !file.path.to_str().is_some_and(|path| path.chars().all(is_plain)) {
-            let path = file.path.display();
-            return Err(format!(
-                "{path} has other characters than letters, digits and . _ - + @ :"
-            ));
-        }
+        check_plain(&file.path)?;
         let forbidden = if file.has_secrets { !0o770 } else { !0o777 };
         if file.mode & forbidden != 0 {
             return Err(format!(
@@ -317,6 +341,16 @@ fn has_hung_up(stream: &UnixStream) -> bool {
     matches!(stream.try_read(&mut [0]), Ok(0))
 }
 
+/// Refuses a path that could not be a part of a command line or of the log.
+fn check_plain(path: &Path) -> Result<(), String> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@:".contains(c);
+    if !path.to_str().is_some_and(|path| path.chars().all(is_plain)) {
+        let path = path.display();
+        return Err(format!("{path} has other characters than letters, digits and . _ - + @ :"));
+    }
+    Ok(())
+}
+
 /// Whether a command judges a new file before that takes its place.
 fn judges_beforehand(command: &Command) -> bool {
     command.run.iter().any(|word| word.contains(running::FILE))
@@ -328,8 +362,16 @@ async fn on_disk<T: Send + 'static>(
     step: fn(&Draft) -> io::Result<T>,
 ) -> Result<T, String> {
     let own = draft.clone();
-    let done = spawn_blocking(move || step(&own)).await.map_err(|error| error.to_string())?;
-    done.map_err(|error| format!("{}: {error}", draft.path().display()))
+    at_place(draft.path(), move || step(&own)).await
+}
+
+/// As [`on_disk`], for any step. Its error names the place.
+async fn at_place<T: Send + 'static>(
+    place: &Path,
+    step: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    let done = spawn_blocking(step).await.map_err(|error| error.to_string())?;
+    done.map_err(|error| format!("{}: {error}", place.display()))
 }
 
 /// Reads a request of somebody who may ask: root, or the user to whom the socket belongs.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{Group, User};
 use peerage_proto::hands::NewFile;
-use rustix::fs::{AtFlags, Mode, OFlags, fsync, linkat, openat, renameat, statat, unlinkat};
+use rustix::fs::{AtFlags, Mode, OFlags, fsync, linkat, openat, renameat, statat};
 use rustix::io::Errno;
 
 use super::folders;
@@ -67,6 +67,16 @@ impl Draft {
         let (between, name) = parts.ok_or_else(|| io::Error::other("it is no plain path"))?;
         let folder = folders::open(folders::descend(folders::find(listed)?, between, true)?)?;
         Ok(Self { file, owner, folder, name: name.to_owned() })
+    }
+
+    /// A file in an open folder, under the last name of its path.
+    ///
+    /// # Errors
+    /// This host does not have the owner.
+    pub(super) fn within(folder: &OwnedFd, file: NewFile) -> io::Result<Self> {
+        let name = file.path.file_name().ok_or_else(|| io::Error::other("it is no plain path"))?;
+        let (name, owner) = (name.to_owned(), Owner::of(&file)?);
+        Ok(Self { file, owner, folder: folder.try_clone()?, name })
     }
 
     /// A file of others with another text, and else as it is. One that is not there counts as empty.
@@ -142,12 +152,20 @@ impl Draft {
     /// # Errors
     /// The disk does not take it.
     pub(super) fn prepare(&self) -> io::Result<()> {
+        self.discard()?;
+        self.write_as(&self.beside("new"))
+    }
+
+    /// Writes the file right at its place, in a new folder that nobody reads yet.
+    pub(super) fn create(&self) -> io::Result<()> {
+        self.write_as(&self.name)
+    }
+
+    fn write_as(&self, name: &OsStr) -> io::Result<()> {
         let Self { file, owner, .. } = self;
-        let name = self.beside("new");
-        self.unlink(&name)?;
         let flags =
             OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let mut new = File::from(openat(&self.folder, &name, flags, Mode::RUSR | Mode::WUSR)?);
+        let mut new = File::from(openat(&self.folder, name, flags, Mode::RUSR | Mode::WUSR)?);
         new.write_all(file.text.as_bytes())?;
         fchown(&new, Some(owner.user), Some(owner.group))?;
         new.set_permissions(Permissions::from_mode(file.mode))?;
@@ -214,9 +232,6 @@ impl Draft {
     }
 
     fn unlink(&self, name: &OsStr) -> io::Result<()> {
-        match unlinkat(&self.folder, name, AtFlags::empty()) {
-            Ok(()) | Err(Errno::NOENT) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        folders::unlink(&self.folder, name).map(drop)
     }
 }

@@ -43,7 +43,7 @@ impl Members {
     }
 
     /// The same, as a value to read or to wait on.
-    pub(super) fn changing_standings(&self) -> watch::Receiver<Standings> {
+    pub fn changing_standings(&self) -> watch::Receiver<Standings> {
         self.standings.clone()
     }
 

@@ -225,9 +225,13 @@ pub const METRICS: &[Metric] = &[
     ),
     gauge(
         "peerage_certificate_expiry_seconds",
-        None,
-        "When the certificate of this node's pages ends, in seconds since 1970.",
-        |f| f.certificate_expires_ms.iter().flat_map(|ms| one(*ms as f64 / 1e3)).collect(),
+        Some("name"),
+        "When each certificate of this node ends, in seconds since 1970; without a name, that of its pages.",
+        |f| {
+            let named = f.certificates.iter().map(|(name, ms)| (name.as_str(), *ms));
+            let all = f.certificate_expires_ms.map(|ms| ("", ms)).into_iter().chain(named);
+            all.map(|(name, ms)| labelled(name, ms as f64 / 1e3)).collect()
+        },
     ),
 ];
 
@@ -268,6 +272,7 @@ pub(super) fn text(figures: &Figures) -> String {
         let head = format!("# HELP {name} {help}\n# TYPE {name} {}\n", kind.word());
         text.push_str(&head);
         for (of, value) in samples {
+            let label = label.filter(|_| !of.is_empty());
             let label = label.map(|label| format!("{{{label}=\"{}\"}}", escaped(&of)));
             let _ = writeln!(text, "{name}{} {value}", label.unwrap_or_default());
         }
@@ -282,7 +287,7 @@ pub(super) fn samples(figures: &Figures) -> Vec<metrics::Sample> {
             Some(metrics::Sample {
                 name: metric.name,
                 is_counter: metric.kind == MetricKind::Counter,
-                label: metric.label.map(|label| (label, of)),
+                label: metric.label.filter(|_| !of.is_empty()).map(|label| (label, of)),
                 value: value.parse().ok()?,
             })
         })

@@ -1,9 +1,10 @@
-//! Servers that are no members: those that take notifications and metrics.
+//! Servers that are no members: CAs, and those that take notifications and metrics.
 //!
-//! Settings say where they are, so nothing that an HTTP server answers is shown but its status, and no redirect is
+//! Settings say where they are, so nothing that a target answers is shown but its status, and no redirect is
 //! followed. The caller bounds the time. Errors are words for people, and quote no secret.
 
 mod mail;
+mod session;
 mod tls;
 mod web;
 
@@ -17,8 +18,10 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
+use tokio_rustls::client::TlsStream;
 
 pub use mail::compose;
+pub use session::Session;
 
 /// How many names are looked up at once. Each holds a thread, and the mesh needs threads for its own names.
 const LOOKUPS_MAX: usize = 2;
@@ -76,6 +79,34 @@ impl Outside {
             Ok(())
         };
         sending.await.map_err(unreached)
+    }
+
+    /// Shakes hands with a server, whatever its certificate is.
+    ///
+    /// # Errors
+    /// It does not speak TLS.
+    pub async fn secure_any(
+        &self,
+        stream: TcpStream,
+        host: &str,
+    ) -> std::io::Result<TlsStream<TcpStream>> {
+        tls::secure(stream, host, None).await
+    }
+
+    /// The certificate that a server shows for this name, in DER.
+    ///
+    /// # Errors
+    /// The server cannot be reached, or does not speak TLS.
+    pub async fn certificate_of(
+        &self,
+        host: &str,
+        port: u16,
+        name: &str,
+    ) -> Result<Vec<u8>, String> {
+        let stream = self.secure_any(self.connect(host, port).await?, name).await;
+        let stream = stream.map_err(|error| format!("TLS with the server failed: {error}"))?;
+        let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        Ok(leaf.ok_or("the server shows no certificate")?.to_vec())
     }
 
     async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, String> {

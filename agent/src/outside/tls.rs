@@ -32,17 +32,8 @@ impl Roots {
         host: &str,
         is_verified: bool,
     ) -> io::Result<TlsStream<TcpStream>> {
-        let provider = ring::default_provider();
-        let any = Arc::new(AnyCertificate(provider.signature_verification_algorithms));
-        let config = ClientConfig::builder_with_provider(provider.into());
-        let config = config.with_safe_default_protocol_versions().map_err(io::Error::other)?;
-        let config = match is_verified {
-            true => config.with_root_certificates(self.current().await?),
-            false => config.dangerous().with_custom_certificate_verifier(any),
-        };
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let connector = TlsConnector::from(Arc::new(config.with_no_client_auth()));
-        let secured = connector.connect(name, stream).await;
+        let roots = if is_verified { Some(self.current().await?) } else { None };
+        let secured = secure(stream, host, roots).await;
         if secured.is_err() {
             // Somebody may add the missing authority before the next attempt.
             *self.0.lock().await = None;
@@ -63,7 +54,26 @@ impl Roots {
     }
 }
 
-/// Takes any certificate, for a target with `verify-certificate=false`.
+/// Shakes hands with a server that these roots verify. Without roots it takes any server.
+pub(super) async fn secure(
+    stream: TcpStream,
+    host: &str,
+    roots: Option<Arc<RootCertStore>>,
+) -> io::Result<TlsStream<TcpStream>> {
+    let provider = ring::default_provider();
+    let any = Arc::new(AnyCertificate(provider.signature_verification_algorithms));
+    let config = ClientConfig::builder_with_provider(provider.into());
+    let config = config.with_safe_default_protocol_versions().map_err(io::Error::other)?;
+    let config = match roots {
+        Some(roots) => config.with_root_certificates(roots),
+        None => config.dangerous().with_custom_certificate_verifier(any),
+    };
+    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+    let connector = TlsConnector::from(Arc::new(config.with_no_client_auth()));
+    connector.connect(name, stream).await
+}
+
+/// Takes any certificate.
 #[derive(Debug)]
 struct AnyCertificate(WebPkiSupportedAlgorithms);
 

@@ -43,7 +43,7 @@ impl Outside {
     }
 }
 
-fn made(request: &WebRequest, url: &Uri) -> Result<Request<Full<Bytes>>, String> {
+pub(super) fn made(request: &WebRequest, url: &Uri) -> Result<Request<Full<Bytes>>, String> {
     let authority = url.authority().map_or("", |authority| authority.as_str());
     if authority.contains('@') {
         return Err("the address names a user: give the header Authorization instead".to_owned());

@@ -58,6 +58,8 @@ pub struct ReplicaTask<D, O> {
     requests: mpsc::Receiver<Request>,
     views: watch::Sender<Views>,
     progress: watch::Sender<Progress>,
+    /// What watchers were told before the running commit ended. The views follow it afterwards.
+    early: Vec<SignedChange>,
 }
 
 impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
@@ -85,7 +87,17 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             intake: Arc::new(Intake::new(clock)),
         };
         let desk = Desk::new(replica);
-        let task = Self { desk, disk, outlet, receipts, clock, requests, views, progress };
+        let task = Self {
+            desk,
+            disk,
+            outlet,
+            receipts,
+            clock,
+            requests,
+            views,
+            progress,
+            early: Vec::new(),
+        };
         (task, handle)
     }
 
@@ -144,9 +156,9 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         commit: &Commit,
         gathered: &mut Vec<Request>,
     ) -> Result<(), Arc<str>> {
-        let early = self.desk.tell_early();
-        if !early.is_empty() {
-            self.outlet.tell(&early);
+        self.early = self.desk.tell_early();
+        if !self.early.is_empty() {
+            self.outlet.tell(&self.early);
         }
         let disk = self.disk.clone();
         let mut committing = std::pin::pin!(disk.commit(commit));
@@ -249,7 +261,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     /// Publishes, pushes, acknowledges and tells what is on disk now, in this order.
     fn speak(&mut self, speech: Speech<Deferred>) {
         let Speech { news, ended, push, ask, replies, stored, anew } = speech;
-        let (replica, changed) = (self.desk.replica(), news.iter().map(|change| &change.path));
+        let (replica, early) = (self.desk.replica(), std::mem::take(&mut self.early));
+        let changed = news.iter().chain(&ended).chain(&early).map(|change| &change.path);
         let views = match anew {
             true => Views::of(replica),
             false => self.views.borrow().after(replica, changed),

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use peerage_proto::access::Access;
+use peerage_proto::certs::Catalog;
 use peerage_proto::replica::{Path, Replica};
 use peerage_proto::roster::Roster;
 use peerage_proto::secrets::{Epochs, is_epoch};
@@ -26,7 +27,7 @@ pub trait View: PartialEq + Sized {
 
 impl View for Roster {
     fn reads(path: &Path) -> bool {
-        path.is_reserved() && !Access::reads(path) && !is_epoch(path)
+        path.is_reserved() && !Access::reads(path) && !is_epoch(path) && !Catalog::reads(path)
     }
 
     fn of(replica: &Replica) -> Self {
@@ -66,6 +67,20 @@ impl View for Epochs {
     }
 }
 
+impl View for Catalog {
+    fn reads(path: &Path) -> bool {
+        Self::reads(path)
+    }
+
+    fn of(replica: &Replica) -> Self {
+        Self::of(replica)
+    }
+
+    fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self {
+        self.after(replica, changed.iter().copied())
+    }
+}
+
 /// All views, as of one commit. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Views {
@@ -75,6 +90,8 @@ pub struct Views {
     pub access: Arc<Access>,
     /// The epochs of secrets.
     pub epochs: Arc<Epochs>,
+    /// The certificates.
+    pub certs: Arc<Catalog>,
 }
 
 impl Views {
@@ -84,6 +101,7 @@ impl Views {
             roster: Arc::new(View::of(replica)),
             access: Arc::new(View::of(replica)),
             epochs: Arc::new(View::of(replica)),
+            certs: Arc::new(View::of(replica)),
         }
     }
 
@@ -96,7 +114,8 @@ impl Views {
         Self {
             roster: after(&self.roster, replica, changed.clone()),
             access: after(&self.access, replica, changed.clone()),
-            epochs: after(&self.epochs, replica, changed),
+            epochs: after(&self.epochs, replica, changed.clone()),
+            certs: after(&self.certs, replica, changed),
         }
     }
 
@@ -105,6 +124,7 @@ impl Views {
         Arc::ptr_eq(&self.roster, &before.roster)
             && Arc::ptr_eq(&self.access, &before.access)
             && Arc::ptr_eq(&self.epochs, &before.epochs)
+            && Arc::ptr_eq(&self.certs, &before.certs)
     }
 }
 

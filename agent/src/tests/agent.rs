@@ -110,7 +110,7 @@ impl Agent {
         std::fs::set_permissions(folder.path(), PermissionsExt::from_mode(0o755)).unwrap();
         let (replaced, renewals) = mpsc::channel(1);
         let place = KeyPlace { folder: folder.path().to_owned(), replaced };
-        let (Assembled { node, calls, dispatches, .. }, links, store) =
+        let (Assembled { node, calls, dispatches, challenges, .. }, links, store) =
             assembled(name, place).await;
         let rights = Rights::new(node.clone(), "peerage".into(), groups);
         let source = certs::Source::Own(Box::new(|| vec!["localhost".into(), "127.0.0.1".into()]));
@@ -119,9 +119,17 @@ impl Agent {
         let web = listener.local_addr().unwrap();
         let standing = WebStanding::Serving { address: web, certificate: certificate.clone() };
         let sign_in = SignIn::new(node.clone(), rights);
-        let programs =
-            Programs::new(None, None, Hands::at(folder.path().join("hands.sock")), folder.path());
-        let served = api::Agent::new(node.clone(), links, sign_in, standing, programs.clone());
+        let hands = Hands::at(folder.path().join("hands.sock"));
+        let programs = Programs::new(None, None, hands.clone(), folder.path());
+        let certs = certs::Certs::spawn(
+            node.clone(),
+            hands,
+            folder.path(),
+            certificate.clone(),
+            challenges,
+        );
+        let served =
+            api::Agent::new(node.clone(), links, sign_in, standing, programs.clone(), certs);
         let meter = crate::monitoring::meter(served.clone());
         programs.keep(&node, served.sign_in().rights(), meter, dispatches);
         let whole_life = CancellationToken::new();

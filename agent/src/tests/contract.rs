@@ -11,10 +11,25 @@ use super::example::{Examples, example};
 use crate::api;
 use crate::cli::Client;
 
+/// The operations that succeed only with a CA or with the hands. Here they must say why not; the tests of
+/// certificates on whole agents see them succeed.
+const NEED_MORE: [&str; 6] = [
+    "POST acme/accounts/{name}",
+    "PATCH acme/accounts/{name}",
+    "POST acme/accounts/{name}/rollover",
+    "POST acme/accounts/{name}/deactivate",
+    "POST acme/plugins/{name}/test",
+    "POST certs/{name}/revoke",
+];
+
 #[tokio::test]
 async fn every_operation_answers_on_a_member_or_on_a_node_that_belongs_nowhere() {
+    // Each future is made in a frame of its own: all of them together overflow the stack.
+    fn boxed<F>(make: fn() -> F) -> std::pin::Pin<Box<F>> {
+        Box::pin(make())
+    }
     macro_rules! each {
-        ($($operation:ty),*) => { $(Box::pin(answers::<$operation>()).await;)* };
+        ($($operation:ty),*) => { $(boxed(answers::<$operation>).await;)* };
     }
     operations!(each);
 }
@@ -49,7 +64,16 @@ where
     let what = format!("{} {}", O::METHOD.name(), O::PATH);
     let (first, second) = Agent::pair().await;
     let examples = Examples::of(&first, &second).await;
+    for words in prerequisites(&what) {
+        first.do_it(words).await;
+    }
     match ask::<O>(&first, &examples).await {
+        Err(error) if NEED_MORE.contains(&what.as_str()) => {
+            assert!(
+                [ErrorCode::Refused, ErrorCode::Failed].contains(&error.code),
+                "{what}: {error:?}"
+            );
+        }
         // An operation that leads into a Data Center is refused to a member, so a standalone agent
         // is asked.
         Err(error) if error.code == ErrorCode::Refused => {
@@ -58,6 +82,19 @@ where
             answered.unwrap_or_else(|error| panic!("{what}: {error:?}"));
         }
         answered => drop(answered.unwrap_or_else(|error| panic!("{what}: {error:?}"))),
+    }
+}
+
+/// The commands that make what an operation on certificates names.
+fn prerequisites(what: &str) -> &'static [&'static str] {
+    match what {
+        "GET ca" | "POST ca/rotate" => &["ca init"],
+        _ if what.contains(" certs") => &["ca init", "cert add pve-7 db.internal --ca internal"],
+        _ if what.contains(" acme/") => &[
+            "settings set acme/accounts/pve-7 directory=https://ca.invalid/ deactivated=true",
+            "acme plugin add pve-7 standalone self-check-timeout=0",
+        ],
+        _ => &[],
     }
 }
 

@@ -9,6 +9,7 @@ use peerage_proto::api::settings::GetDocument;
 use serde_json::{Map, Value, json};
 
 use super::agent::Agent;
+use super::certs::self_signed;
 use crate::cli::Client;
 
 /// Values for the fields of the requests.
@@ -26,6 +27,8 @@ pub(super) struct Examples {
     session: String,
     /// A backup, in Base64.
     backup: String,
+    /// A chain and its key.
+    pair: (String, String),
     /// The server of `metrics/graphite`.
     _graphite: Option<UdpSocket>,
 }
@@ -75,6 +78,7 @@ impl Examples {
             grant,
             session,
             backup,
+            pair: self_signed(),
             _graphite: Some(graphite),
         }
     }
@@ -100,6 +104,10 @@ impl Examples {
             "token" if is_access => json!("ci"),
             "name" if is_access && is_new => json!("dora"),
             "name" if is_access => json!("other"),
+            "name" if operation.ends_with("/import") => json!("shop"),
+            "chain" => json!(self.pair.0),
+            "key" if operation.ends_with("/import") => json!(self.pair.1),
+            "domain" => json!("127.0.0.1"),
             "node" => json!("pve-2"),
             "name" => json!("pve-7"),
             "path" if operation.starts_with("test/") => json!("metrics/graphite"),

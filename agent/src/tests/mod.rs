@@ -3,6 +3,7 @@
 
 mod agent;
 mod calls;
+mod certs;
 mod codes;
 mod commands;
 mod contract;

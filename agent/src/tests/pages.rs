@@ -7,11 +7,11 @@ const FORM: &str = "content-type: application/x-www-form-urlencoded";
 
 impl Agent {
     /// Sends a form of a page.
-    async fn post(&self, path: &str, who: &str, form: &str) -> Reply {
+    pub(super) async fn post(&self, path: &str, who: &str, form: &str) -> Reply {
         self.browse(&format!("POST {path}"), &[FORM, who], form).await
     }
 
-    async fn page(&self, path: &str, who: &str) -> Reply {
+    pub(super) async fn page(&self, path: &str, who: &str) -> Reply {
         self.browse(&format!("GET {path}"), &[who], "").await
     }
 }

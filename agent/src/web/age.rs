@@ -45,7 +45,7 @@ impl View {
 }
 
 /// The same as the script writes.
-fn in_units(seconds: u64, units: &str) -> String {
+pub(super) fn in_units(seconds: u64, units: &str) -> String {
     let unit = |at: usize| units.split(' ').nth(at).unwrap_or_default();
     let part = |count: u64, at: usize| format!("{count}\u{a0}{}", unit(at));
     let two = |one: u64, at: usize, rest: u64| match rest {

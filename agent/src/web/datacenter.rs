@@ -5,6 +5,7 @@ use maud::{Markup, html};
 use peerage_proto::access::{Resource, Verb};
 use peerage_proto::api::Operation;
 use peerage_proto::api::access::ListGrants;
+use peerage_proto::api::certs::ListCerts;
 use peerage_proto::api::events::FollowEvents;
 use peerage_proto::api::links::ListReach;
 use peerage_proto::api::members::{ListMembers, Member, MemberState};
@@ -51,17 +52,19 @@ pub(super) enum Tab {
     Nodes,
     Settings,
     Conflicts,
+    Certs,
     Reachability,
     Permissions,
     Events,
 }
 
 impl Tab {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Summary,
         Self::Nodes,
         Self::Settings,
         Self::Conflicts,
+        Self::Certs,
         Self::Reachability,
         Self::Permissions,
         Self::Events,
@@ -73,6 +76,7 @@ impl Tab {
             Self::Nodes => "/nodes",
             Self::Settings => "/settings",
             Self::Conflicts => "/conflicts",
+            Self::Certs => "/certs",
             Self::Reachability => "/reachability",
             Self::Permissions => "/permissions",
             Self::Events => "/events",
@@ -86,6 +90,7 @@ impl Tab {
             Self::Nodes => words.nodes,
             Self::Settings => words.settings,
             Self::Conflicts => words.conflicts,
+            Self::Certs => view.words().certs.certs,
             Self::Reachability => words.reachability,
             Self::Permissions => words.permissions,
             Self::Events => words.events,
@@ -97,6 +102,7 @@ impl Tab {
         match self {
             Self::Summary | Self::Nodes => ListMembers::VERB,
             Self::Settings | Self::Conflicts => ListDocuments::VERB,
+            Self::Certs => ListCerts::VERB,
             Self::Reachability => ListReach::VERB,
             Self::Permissions => ListGrants::VERB,
             Self::Events => FollowEvents::VERB,
@@ -108,6 +114,7 @@ impl Tab {
         match self {
             Self::Summary | Self::Nodes => "nodes",
             Self::Settings | Self::Conflicts => "settings",
+            Self::Certs => "certificates",
             Self::Reachability => "when-something-fails",
             Self::Permissions => "rights",
             Self::Events => "monitoring",

@@ -54,15 +54,15 @@ pub(super) async fn show(
 
 /// One row of the form.
 #[derive(Debug, Default, Clone)]
-struct Row {
-    field: String,
+pub(super) struct Row {
+    pub(super) field: String,
     /// The text that stood there when the page was made; `None` for a further field.
     was: Option<String>,
-    value: String,
+    pub(super) value: String,
 }
 
 impl Row {
-    fn of(field: &str, text: &str) -> Self {
+    pub(super) fn of(field: &str, text: &str) -> Self {
         Self { field: field.to_owned(), was: Some(text.to_owned()), value: text.to_owned() }
     }
 
@@ -70,7 +70,7 @@ impl Row {
         self.before() != self.value
     }
 
-    fn before(&self) -> &str {
+    pub(super) fn before(&self) -> &str {
         self.was.as_deref().unwrap_or_default()
     }
 
@@ -81,7 +81,7 @@ impl Row {
 }
 
 /// The rows that a form sends, and its other fields.
-fn sent(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<String, String>) {
+pub(super) fn sent(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<String, String>) {
     let (mut rows, mut others) = (Vec::<Row>::new(), BTreeMap::new());
     for (name, text) in fields {
         let text = text.replace("\r\n", "\n");
@@ -97,7 +97,7 @@ fn sent(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<String, String>) {
 }
 
 /// The rows with one for each field that the document may have, in the order in which they are offered.
-fn offered(rows: &[Row], offer: &Offer) -> Vec<Row> {
+pub(super) fn offered(rows: &[Row], offer: &Offer) -> Vec<Row> {
     let of = |name: &str| rows.iter().find(|row| row.field == name).cloned();
     let named: Vec<Row> = offer.names().map(|name| of(name).unwrap_or(Row::of(name, ""))).collect();
     let others = rows.iter().filter(|row| !named.iter().any(|named| named.field == row.field));
@@ -105,7 +105,7 @@ fn offered(rows: &[Row], offer: &Offer) -> Vec<Row> {
 }
 
 /// What the changed rows set and take away.
-fn wanted(path: &str, rows: &[Row]) -> Answer<(Fields, Vec<String>)> {
+pub(super) fn wanted(path: &str, rows: &[Row]) -> Answer<(Fields, Vec<String>)> {
     let refused = |message| Err(ApiError::new(ErrorCode::BadRequest, message));
     let (mut set, mut unset) = (Fields::new(), Vec::new());
     for row in rows.iter().filter(|row| row.is_changed()) {
@@ -320,7 +320,7 @@ fn form(
 }
 
 /// The row of a field that the document has. While somebody types in it, it stays as it is.
-fn known(
+pub(super) fn known(
     view: &View,
     row: &Row,
     was: &str,

@@ -10,6 +10,7 @@ mod age;
 mod all_settings;
 mod assets;
 mod backup;
+mod certs;
 mod change;
 mod codes;
 mod conflicts;
@@ -129,6 +130,7 @@ fn of_data_center(agent: &Agent) -> Router<Agent> {
         .route("/find", get(find::show))
         .route(datacenter::JOIN_INFORMATION, get(invitations::show).post(invitations::make))
         .route("/join-information/revoke", post(invitations::revoke).get(first))
+        .merge(certs::routes())
         .route_layer(from_fn_with_state(agent.clone(), join_first))
 }
 

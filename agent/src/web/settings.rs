@@ -9,13 +9,14 @@ use peerage_proto::access::{Area, Resource, Verb};
 use peerage_proto::api::secrets::{ExposedSecret, ListExposed, OF_USERS};
 use peerage_proto::api::settings::{Conflict, Document, ListConflicts, ListDocuments};
 use peerage_proto::api::text::url_encoded;
+use peerage_proto::certs::{ACCOUNTS, AUTHORITY};
 use peerage_proto::settings::SECTIONS;
 use serde::Deserialize;
 use tokio::task::yield_now;
 
 use super::datacenter::Tab;
 use super::filter::Filter;
-use super::page::field;
+use super::page::{coded, field};
 use super::section::said;
 use super::value::in_line;
 use super::view::View;
@@ -162,6 +163,7 @@ async fn exposed(view: &View) -> Markup {
                             a href=(place_of(path)) { (path) } " " code { (field) } ": "
                             @if known_to.is_empty() { (words.known_to_none) }
                             @else { ((words.known_to)(&known_to.join(", "))) }
+                            @if let Some(remedy) = remedy(view, path, field) { (words.stop) " " (coded(&remedy)) }
                         }
                     }
                 }
@@ -170,10 +172,20 @@ async fn exposed(view: &View) -> Markup {
     }
 }
 
+/// The command that replaces a key which nobody types.
+fn remedy(view: &View, path: &str, field: &str) -> Option<String> {
+    let words = &view.words().certs;
+    match path.strip_prefix(ACCOUNTS) {
+        Some(name) => (field == "key").then(|| (words.exposed_account)(name)),
+        None => (path == AUTHORITY).then(|| words.exposed_ca.to_owned()),
+    }
+}
+
 /// Where a secret can be set anew.
 fn place_of(path: &str) -> String {
     match path.starts_with(OF_USERS) {
         true => "/permissions".to_owned(),
+        false if path == AUTHORITY => "/ca".to_owned(),
         false => page_of(path),
     }
 }

@@ -2,11 +2,14 @@
 
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_proto::api::certs::ListCerts;
 use peerage_proto::api::events::Event;
 use peerage_proto::api::members::{ListMembers, MemberState};
 use peerage_proto::api::node::Status;
 use peerage_proto::api::text::url_encoded;
+use peerage_proto::notice::NoticeKind;
 
+use super::certs::Inbox;
 use super::datacenter::{Tab, clock};
 use super::page::{coded, notices, panel, sentence, short};
 use super::start::Typed;
@@ -32,6 +35,7 @@ pub(super) async fn show(view: View) -> Response {
         };
     }
     let status = view.status().await;
+    let certs = Inbox::of(&view, &view.listed(ListCerts {}).await).await;
     let words = &view.words().summary;
     let facts = html! {
         li { ((words.nodes)(view.current().count())) }
@@ -41,7 +45,7 @@ pub(super) async fn show(view: View) -> Response {
     };
     let content = html! {
         div.grid.even {
-            (needs(&view, status))
+            (needs(&view, status, &certs))
             (nodes(&view))
             (settings(&view, status))
             (events(&view))
@@ -50,17 +54,22 @@ pub(super) async fn show(view: View) -> Response {
     view.tab(Tab::Summary, &facts, &content).await
 }
 
-/// Whatever asks for somebody: notices of this node and of others, members that do not answer, conflicts.
-fn needs(view: &View, status: Option<&Status>) -> Markup {
+/// Whatever asks for somebody: notices of this node and of others, members that do not answer,
+/// certificates, conflicts.
+fn needs(view: &View, status: Option<&Status>, certs: &Inbox) -> Markup {
     let words = &view.words().summary;
-    let told_here = status.map(|status| status.notices.as_slice()).unwrap_or_default();
+    // The inbox tells of a certificate once, where each of its nodes has a notice.
+    let is_news = |kind: &str| certs.count == 0 || kind != NoticeKind::Certificates.word();
+    let mut told_here = status.map(|status| status.notices.clone()).unwrap_or_default();
+    told_here.retain(|notice| notice.kind.as_deref().is_none_or(is_news));
     let conflicts = status.map_or(0, |status| status.settings.conflicts);
     let silent: Vec<_> = view.current().filter(|m| m.state != MemberState::Alive).collect();
     // Whoever may not look at this node still sees what it tells the others.
     let told = view.current().filter(|member| !member.is_self || status.is_none());
-    let told: Vec<_> = told.flat_map(|m| m.notices.iter().map(move |told| (m, told))).collect();
+    let told = told.flat_map(|m| m.notices.iter().map(move |told| (m, told)));
+    let told: Vec<_> = told.filter(|(_, told)| is_news(&told.kind)).collect();
     let unaccepted: Vec<_> = view.current().filter(|member| !member.accepted).collect();
-    let count = told_here.len() + silent.len() + told.len() + unaccepted.len();
+    let count = told_here.len() + silent.len() + told.len() + unaccepted.len() + certs.count;
     if count == 0 && conflicts == 0 {
         if view.current().count() == 1 {
             return panel(words.first_steps, &html! { p.soft { (words.first_steps_how) } });
@@ -76,7 +85,7 @@ fn needs(view: &View, status: Option<&Status>) -> Markup {
         section.panel {
             header { h2 { (words.needs_you) } span.n.bad { (count + usize::from(conflicts > 0)) } }
             ul.todo {
-                (notices(told_here))
+                (notices(&told_here))
                 @for member in silent {
                     li data-key=(member.id) {
                         (glyph(&member.state))
@@ -111,6 +120,7 @@ fn needs(view: &View, status: Option<&Status>) -> Markup {
                         (look(&member.name))
                     }
                 }
+                (certs.items)
                 @if conflicts > 0 {
                     li {
                         i.g.conflict aria-hidden="true" {}
@@ -219,7 +229,7 @@ fn shape(event: &Event) -> &'static str {
         "settings" | "joined" | "created" | "accepted" | "renamed" | "backup" | "restored" => {
             "pass"
         }
-        "access" | "signed-in" => "info",
+        "access" | "signed-in" | "certificate" => "info",
         "sign-in-failed" => "refuses",
         _ if event.data["notice"] == "ends" => "pass",
         _ => "warn",

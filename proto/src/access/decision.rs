@@ -512,6 +512,7 @@ impl Refusal<'_> {
             (Some(Spot::Setting(path)), _) => {
                 access.place(&format!("/settings/{path}"), roster).ok()
             }
+            (Some(Spot::Cert(name)), _) => access.place(&format!("/certs/{name}"), roster).ok(),
             (Some(Spot::Access), _) => Place::read("/access"),
             (None, Resource::Path(text)) => access.place(text, roster).ok(),
             _ => None,
@@ -618,6 +619,7 @@ impl Policy {
             Resource::Node(text) => Spot::Node(node(text)),
             Resource::ThisNode => Spot::Node(Some(*me)),
             Resource::Setting(path) => Spot::Setting(path),
+            Resource::Cert(name) => Spot::Cert(name),
             Resource::Access => Spot::Access,
             Resource::Account(text) => Spot::Account(access.account_named(text).map(|a| a.id)),
             // What nobody has made is as far up as can be: its absence is told to administrators.

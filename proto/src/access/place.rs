@@ -182,6 +182,8 @@ pub(super) enum Spot<'a> {
     Node(Option<NodeId>),
     /// A setting.
     Setting(&'a str),
+    /// A certificate; `/certs` for the empty name.
+    Cert(&'a str),
     /// `/access`.
     Access,
     /// A user's account; `None` where there is no user of that name.
@@ -203,6 +205,9 @@ impl<'a> Spot<'a> {
             ]),
             Self::Setting(path) => {
                 Parts { rest: Some(path), ..fixed([Some(Word("settings")), None, None]) }
+            }
+            Self::Cert(name) => {
+                Parts { rest: Some(name), ..fixed([Some(Word("certs")), None, None]) }
             }
             Self::Access => fixed([Some(Word("access")), None, None]),
             Self::Account(id) => fixed([

@@ -160,6 +160,8 @@ pub enum Resource<'a> {
     ThisNode,
     /// `/settings/PATH`.
     Setting(&'a str),
+    /// `/certs/NAME`. The empty name means `/certs`: all certificates, with accounts, plugins and the CA.
+    Cert(&'a str),
     /// `/access`: groups, roles, and who there is.
     Access,
     /// `/access/users/ID`, with the text that the request names the user by: its name or its id.
@@ -185,6 +187,8 @@ impl fmt::Display for Resource<'_> {
             Self::Node(name) => write!(f, "/nodes/{name}"),
             Self::ThisNode => f.write_str("/nodes/self"),
             Self::Setting(path) => write!(f, "/settings/{path}"),
+            Self::Cert("") => f.write_str("/certs"),
+            Self::Cert(name) => write!(f, "/certs/{name}"),
             Self::Access => f.write_str("/access"),
             Self::Account(name) => write!(f, "/access/users/{name}"),
             Self::Own => f.write_str("/access/users/self"),

@@ -16,6 +16,7 @@
 pub mod access;
 pub mod apply;
 pub mod backup;
+pub mod certs;
 pub mod deeds;
 pub mod description;
 pub mod effects;

@@ -1,5 +1,6 @@
 //! What the agent asks of its hands, and what they answer: one line of JSON each way on one connection.
 
+mod certs;
 mod section;
 mod storage;
 
@@ -8,6 +9,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+pub use certs::{CertFiles, DnsChange, check_webroot_file};
 pub use section::Followed;
 pub use storage::{Layout, MOUNT_SECONDS, MountUnit, Storage};
 
@@ -60,6 +62,21 @@ pub enum Request {
         /// The storages that stay, by name, each with its folder where that is known.
         but: BTreeMap<String, Option<String>>,
     },
+    /// Make `FOLDER/current` lead to the files of a certificate, in one step.
+    Deploy(CertFiles),
+    /// Listen on the port of http-01. The socket comes with the first byte of the answer (`SCM_RIGHTS`).
+    Listen,
+    /// Write or remove `ROOT/.well-known/acme-challenge/TOKEN`.
+    Webroot {
+        /// A listed webroot.
+        root: PathBuf,
+        /// The token of the challenge.
+        token: String,
+        /// The key authorization; `None` removes the file.
+        text: Option<String>,
+    },
+    /// Add or remove a value of a TXT record by a listed hook.
+    Dns(DnsChange),
 }
 
 /// A text with its name.

@@ -729,7 +729,11 @@ impl Replica {
     fn prune(&mut self, path: &Path, now: Now, commit: &mut Commit) {
         let Some(document) = self.documents.get_mut(path) else { return };
         let before_ms = now.wall_ms.saturating_sub(self.limits.history_age.as_millis() as u64);
-        let Limits { history_changes, history_bytes, .. } = self.limits;
+        let (history_changes, history_bytes) = match path.as_str().starts_with(Path::CERT_RECORDS) {
+            // Each renewal writes many steps and a chain, which nobody reads again.
+            true => (2, 0),
+            false => (self.limits.history_changes, self.limits.history_bytes),
+        };
         // A change above the vector must stay: it would be taken for a new one if it came again.
         let forgettable = |dot: &Dot| is_seen(&self.vector, &self.floor, dot);
         let before = document.sizes();

@@ -105,6 +105,9 @@ pub enum NameError {
 pub struct Path(Arc<str>);
 
 impl Path {
+    /// What the paths of the records of certificates begin with.
+    pub const CERT_RECORDS: &str = "@cert/";
+
     /// The path of a setting: any path but the reserved ones. The text is composed first, and the
     /// bound holds for the composed text.
     ///

@@ -214,6 +214,14 @@ impl Member {
         self.used.len()
     }
 
+    /// How its membership ended, if it did.
+    pub fn ending(&self) -> Option<&Ending> {
+        match &self.standing {
+            Standing::Member => None,
+            Standing::Left(ending) | Standing::Removed(ending) => Some(ending),
+        }
+    }
+
     /// Whether it belongs now.
     pub fn is_current(&self) -> bool {
         self.standing == Standing::Member

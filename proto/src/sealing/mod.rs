@@ -2,8 +2,10 @@
 //!
 //! Which keys there are, and who gets them, is decided in [`crate::secrets`].
 
+mod envelope;
 mod keys;
 mod sealed;
 
+pub use envelope::Envelope;
 pub use keys::{Keyring, SealingId, SealingKey};
 pub use sealed::{EpochId, EpochKey, MARK, Place, epoch_of, is_sealed};

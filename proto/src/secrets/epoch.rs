@@ -218,7 +218,7 @@ impl Epochs {
 
 /// Whether there are secrets, so that members need keys.
 pub fn are_used(replica: &Replica) -> bool {
-    epochs(replica).next().is_some()
+    epochs(replica).next().is_some() || replica.documents(Path::CERT_RECORDS).next().is_some()
 }
 
 /// The epochs that matter.

@@ -1,9 +1,9 @@
 //! The forms of texts: what is expected, an example, and the check.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use super::Condition;
-use crate::address::HostName;
+use crate::address::{Address, HostName};
 use crate::replica::Path;
 
 /// The form of a text.
@@ -92,6 +92,32 @@ pub(super) const SETTING: &Form =
 
 pub(super) const HOST: &Form =
     &Form::new("a host name or an IP address", "nas.example.org", is_host);
+
+pub(super) const CERT_NAME: &Form = &Form::new(
+    "a DNS name, in which {node} stands for the node's name, a wildcard, an IP address, or {address}",
+    "www.example.org",
+    |text| {
+        let domain = text.strip_prefix("*.").unwrap_or(text).replace("{node}", "node");
+        text == "{address}" || IP.fits(text) || domain.parse::<HostName>().is_ok()
+    },
+);
+
+pub(super) const CERT_FOLDER: &Form = &Form { example: "/etc/ssl/peerage/www", ..*FILE };
+
+pub(super) const COMMAND: &Form = &Form { example: "reload-nginx", ..*ID };
+
+pub(super) const SUBTREE: &Form =
+    &Form::new("a domain, or a network as address/prefix", "example.org", |text| {
+        NETWORK.fits(text) || text.parse::<HostName>().is_ok()
+    });
+
+pub(super) const SOCKET: &Form =
+    &Form::new("an IP address with a port", "127.0.0.1:8053", |text| {
+        text.parse::<SocketAddr>().is_ok()
+    });
+
+pub(super) const ENDPOINT: &Form =
+    &Form::new("a host with a port", "localhost:443", |text| text.parse::<Address>().is_ok());
 
 pub(super) const IP: &Form =
     &Form::new("an IP address", "10.0.0.1", |text| text.parse::<IpAddr>().is_ok());
@@ -202,7 +228,9 @@ pub(super) const SECRET: &Form =
 
 /// The forms with a whole example.
 #[cfg(test)]
-static ALL: [&Form; 20] = [
+static ALL: [&Form; 26] = [
+    CERT_FOLDER,
+    COMMAND,
     LINE,
     PROSE,
     ID,
@@ -211,6 +239,10 @@ static ALL: [&Form; 20] = [
     MODE,
     SETTING,
     HOST,
+    CERT_NAME,
+    SUBTREE,
+    SOCKET,
+    ENDPOINT,
     IP,
     NETWORK,
     ADDRESS_IN_NETWORK,

@@ -139,6 +139,7 @@ pub fn secrets_given(path: &str, before: &Fields, now: &Fields) -> Vec<String> {
             |name| !["author", "comment", "disable", "interval", "mailto", "nodes"].contains(name)
         }
         Some("storage") => |name| ["options", "server", "share", "subdir", "type"].contains(name),
+        Some("acme/plugins") => |name| ["api", "run"].contains(name),
         Some("credentials") => |name| ["nodes", "units"].contains(name),
         _ => return Vec::new(),
     };

@@ -93,6 +93,7 @@ fn every_number_keeps_its_meaning() {
     let kinds: String = kinds.map(|(byte, kind)| format!("{byte} {kind:?} ")).collect();
     assert_eq!(
         kinds,
-        "1 Vitals 2 Push 3 Detour 4 Digest 5 Trial 6 Notify 16 Sync 17 InviteUses 18 Clock 19 Call 20 Cut "
+        "1 Vitals 2 Push 3 Detour 4 Digest 5 Trial 6 Notify 16 Sync 17 InviteUses 18 Clock 19 Call 20 Cut \
+         21 Challenge "
     );
 }

@@ -24,6 +24,7 @@ const KNOWN: &[(&str, &[&str])] = &[
             "access",
             "apply",
             "backup",
+            "certs",
             "deeds",
             "effects",
             "events",

@@ -289,7 +289,14 @@ impl Host {
         let sign_in = SignIn::new(node.clone(), rights);
         let nowhere = Path::new("/nonexistent");
         let programs = Programs::new(None, None, Hands::at(nowhere.into()), nowhere);
-        let agent = Agent::new(node.clone(), links, sign_in, WebStanding::Off, programs);
+        let agent = Agent::new(
+            node.clone(),
+            links,
+            sign_in,
+            WebStanding::Off,
+            programs,
+            Default::default(),
+        );
         loop {
             tokio::select! {
                 biased;

@@ -16,6 +16,7 @@ use clap::{Args, Subcommand};
 use peerage_proto::api::schema::sections_help;
 use peerage_proto::api::{ApiError, ErrorCode, Span, Wait, WaitOutcome};
 
+pub(super) use self::write::{Assignment, given};
 use super::{Client, Console, Outcome, Stop};
 
 /// Read and write the settings of the Data Center.

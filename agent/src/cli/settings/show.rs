@@ -258,6 +258,15 @@ pub(super) async fn secrets(client: &Client, console: &mut Console) -> Outcome {
             if exposed.iter().any(|secret| secret.path.starts_with(OF_USERS)) {
                 console.say("`peerage user totp NAME` gives a user a new key for its codes");
             }
+            if exposed.iter().any(|secret| secret.path == "ca") {
+                console.say("`peerage ca rotate`, and then --finish, gives the CA a new key");
+            }
+            let keys = exposed.iter().filter(|secret| secret.field == "key");
+            for name in keys.filter_map(|secret| secret.path.strip_prefix("acme/accounts/")) {
+                console.say(format_args!(
+                    "`peerage acme account rollover {name}` gives that account a new key"
+                ));
+            }
         }
     }
     Ok(())

@@ -44,7 +44,7 @@ pub struct SetArgs {
 
 /// One `FIELD=VALUE`.
 #[derive(Debug, Clone, PartialEq)]
-struct Assignment {
+pub struct Assignment {
     field: String,
     given: Given,
 }
@@ -188,7 +188,7 @@ pub(super) async fn confirm(args: ConfirmArgs, client: &Client, console: &mut Co
 }
 
 /// The values that are given to fields, read from where they are.
-async fn given(
+pub(in crate::cli) async fn given(
     path: &str,
     fields: Vec<Assignment>,
     are_secret: bool,

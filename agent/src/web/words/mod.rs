@@ -24,6 +24,7 @@ macro_rules! text {
 
 mod account;
 mod all_settings;
+mod certs;
 mod deeds;
 mod events;
 mod invitations;
@@ -99,6 +100,7 @@ impl Language {
 pub(super) struct Words {
     pub(super) account: account::Account,
     pub(super) all_settings: all_settings::AllSettings,
+    pub(super) certs: certs::Certs,
     pub(super) deeds: deeds::Deeds,
     pub(super) events: events::Events,
     pub(super) invitations: invitations::Invitations,
@@ -117,6 +119,7 @@ pub(super) struct Words {
 static ENGLISH: Words = Words {
     account: account::ENGLISH,
     all_settings: all_settings::ENGLISH,
+    certs: certs::ENGLISH,
     deeds: deeds::ENGLISH,
     events: events::ENGLISH,
     invitations: invitations::ENGLISH,
@@ -135,6 +138,7 @@ static ENGLISH: Words = Words {
 static CHINESE: Words = Words {
     account: account::CHINESE,
     all_settings: all_settings::CHINESE,
+    certs: certs::CHINESE,
     deeds: deeds::CHINESE,
     events: events::CHINESE,
     invitations: invitations::CHINESE,

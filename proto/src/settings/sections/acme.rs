@@ -1,7 +1,7 @@
 //! Accounts at certificate authorities, and how they are shown that a name is ours (ACME, RFC 8555).
 
-use super::super::form::{EMAIL, ID, LINE, SECRET, URL};
-use super::{COMMENT, DISABLE, Kind, NODES, Rule, Section, Type, help, of_type};
+use super::super::form::{CERTIFICATES, EMAIL, FOLDER, HOST, ID, LINE, SECRET, SOCKET, URL};
+use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, help, of_type};
 
 pub(super) const ACCOUNTS: Section = Section {
     name: "acme/accounts",
@@ -36,6 +36,45 @@ pub(super) const ACCOUNTS: Section = Section {
             "外部帳戶金鑰",
         )
         .secret(),
+        Rule::new(
+            "ca",
+            Kind::Text(CERTIFICATES),
+            "The roots that the authority's server is verified with",
+            "驗證憑證機構伺服器所用的根憑證",
+        ),
+        Rule::new(
+            "limits",
+            Kind::Choice(&["letsencrypt", "none"]),
+            "The rate limits to keep to; by the directory where it is missing",
+            "遵守的速率限制；未設定時依目錄網址而定",
+        ),
+        Rule::new(
+            "key",
+            Kind::Text(SECRET),
+            "The account key; peerage writes it",
+            "帳戶金鑰；由 peerage 寫入",
+        )
+        .secret(),
+        Rule::new(
+            "next-key",
+            Kind::Text(SECRET),
+            "The new key during a rollover; peerage writes it",
+            "輪替期間的新金鑰；由 peerage 寫入",
+        )
+        .secret(),
+        Rule::new(
+            "url",
+            Kind::Text(URL),
+            "The account at the authority; peerage writes it",
+            "帳戶網址；由 peerage 寫入",
+        ),
+        Rule::new(
+            "deactivated",
+            Kind::Switch,
+            "Whether the account is closed; peerage writes it",
+            "帳戶是否已停用；由 peerage 寫入",
+        )
+        .or("false"),
         COMMENT,
     ],
     types: &[],
@@ -48,29 +87,152 @@ pub(super) const PLUGINS: Section = Section {
         "向憑證機構證明網域所有權的方式",
     ),
     id: Some(ID),
-    fields: &[NODES, DISABLE, COMMENT],
+    fields: &[
+        Rule::new(
+            "self-check",
+            Kind::Choice(&["warn", "require", "off"]),
+            "Whether the pre-flight must pass before the authority is asked",
+            "詢問憑證機構前是否須通過預檢",
+        )
+        .or("warn"),
+        Rule::new(
+            "self-check-timeout",
+            Kind::Whole(0, 3600),
+            "For how long the pre-flight is repeated, in seconds",
+            "預檢重試的秒數",
+        )
+        .or("60"),
+        Rule::new(
+            "resolvers",
+            Kind::List(&Kind::Text(SOCKET)),
+            "The recursive name servers; those of the host where it is missing",
+            "遞迴名稱伺服器；未設定時使用主機的設定",
+        ),
+        Rule::new(
+            "nameservers",
+            Kind::List(&Kind::Text(SOCKET)),
+            "The authoritative name servers; by NS records where it is missing",
+            "權威名稱伺服器；未設定時依 NS 記錄",
+        ),
+        NODES,
+        DISABLE,
+        COMMENT,
+    ],
     types: TYPES,
 };
 
 const TYPES: &[Type] = &[
-    of_type("dns", "A record in DNS", "DNS 記錄", &[DNS]),
-    of_type("standalone", "An answer on port 80 of the node", "由節點的連接埠 80 回應", &[]),
+    of_type("standalone", "An answer on port 80 of the node", "由節點的連接埠 80 回應", &[HTTP]),
+    of_type(
+        "webroot",
+        "A file that a web server serves",
+        "由網頁伺服器提供的檔案",
+        &[WEBROOT, HTTP],
+    ),
+    of_type("proxy", "An answer behind a proxy", "在代理伺服器後方回應", &[PROXY, HTTP]),
+    of_type(
+        "rfc2136",
+        "A record in DNS, by a dynamic update",
+        "以動態更新寫入 DNS 記錄",
+        &[RFC2136],
+    ),
+    of_type(
+        "exec",
+        "A record in DNS, by a hook on the host",
+        "由主機上的命令寫入 DNS 記錄",
+        &[EXEC],
+    ),
+    of_type(
+        "dns",
+        "As exec, with the field names of Proxmox VE",
+        "同 exec，欄位名稱與 Proxmox VE 相同",
+        &[DNS],
+    ),
+];
+
+const HTTP: &[Rule] =
+    &[Rule::new("port", PORT, "The port at which the authority asks", "憑證機構連線的連接埠")
+        .or("80")];
+
+const WEBROOT: &[Rule] = &[Rule::new(
+    "path",
+    Kind::Text(FOLDER),
+    "The folder above .well-known; hands.toml must list it",
+    "位於 .well-known 上層的資料夾；須列於 hands.toml",
+)
+.required()];
+
+const PROXY: &[Rule] = &[Rule::new(
+    "listen",
+    Kind::Text(SOCKET),
+    "Where the proxy passes the requests to",
+    "代理伺服器轉送請求的位址",
+)
+.or("127.0.0.1:4780")];
+
+const RFC2136: &[Rule] = &[
+    Rule::new("server", Kind::Text(HOST), "The primary name server", "主要名稱伺服器").required(),
+    Rule::new("server-port", PORT, "Its port", "連接埠").or("53"),
+    Rule::new("key-name", Kind::Text(LINE), "The name of the TSIG key", "TSIG 金鑰名稱").required(),
+    Rule::new(
+        "key-algorithm",
+        Kind::Choice(&["hmac-sha256", "hmac-sha384", "hmac-sha512"]),
+        "Its algorithm",
+        "演算法",
+    )
+    .or("hmac-sha256"),
+    Rule::new("key", Kind::Text(SECRET), "The key, in base64", "金鑰（base64）")
+        .required()
+        .secret(),
+    ALIAS,
+    DELAY,
+];
+
+const EXEC: &[Rule] = &[
+    Rule::new(
+        "run",
+        Kind::Text(ID),
+        "The hook, by its name in hands.toml",
+        "命令；hands.toml 中的名稱",
+    )
+    .required(),
+    DATA,
+    ALIAS,
+    DELAY,
 ];
 
 const DNS: &[Rule] = &[
-    Rule::new("api", Kind::Text(LINE), "The provider", "服務商").required(),
     Rule::new(
-        "data",
-        Kind::Named(&Kind::Text(SECRET)),
-        "What the provider asks for, such as a token",
-        "服務商所需的資料，例如權杖",
+        "api",
+        Kind::Text(LINE),
+        "The provider: the name of a hook in hands.toml",
+        "服務商；即 hands.toml 中的名稱",
     )
-    .secret(),
-    Rule::new(
-        "validation-delay",
-        Kind::Whole(0, 172_800),
-        "How long to wait before the authority looks, in seconds",
-        "驗證前等待的秒數",
-    )
-    .or("30"),
+    .required(),
+    DATA,
+    ALIAS,
+    DELAY.or("30"),
 ];
+
+const DATA: Rule = Rule::new(
+    "data",
+    Kind::Named(&Kind::Text(SECRET)),
+    "What the provider asks for, such as a token",
+    "服務商所需的資料，例如權杖",
+)
+.secret();
+
+const ALIAS: Rule = Rule::new(
+    "alias",
+    Kind::Text(HOST),
+    "The domain that takes the records; CNAMEs are followed without it",
+    "寫入記錄的網域；未設定時依 CNAME",
+);
+
+const DELAY: Rule = Rule::new(
+    "validation-delay",
+    Kind::Whole(0, 172_800),
+    "How long to wait before the authority looks, in seconds",
+    "驗證前等待的秒數",
+)
+.or("0");

@@ -1,6 +1,7 @@
 //! The table of all sections.
 
 mod acme;
+mod certs;
 mod hosts;
 mod metrics;
 mod network;
@@ -16,6 +17,8 @@ use super::{Help, Kind, Rule, Section, Type};
 pub static SECTIONS: &[Section] = &[
     acme::ACCOUNTS,
     acme::PLUGINS,
+    certs::CA,
+    certs::CERTS,
     programs::CREDENTIALS,
     programs::HOOKS,
     hosts::HOSTS,

@@ -1,0 +1,85 @@
+//! The requests about an account (RFC 8555, section 7.3).
+
+use data_encoding::BASE64URL_NOPAD;
+use ring::hmac;
+use serde_json::{Value, json};
+
+use super::key::jws;
+use super::{AccountKey, AcmeError, Client};
+
+/// Binds a new account to one that the CA knows by other means.
+pub struct Binding {
+    id: String,
+    key: hmac::Key,
+}
+
+impl Binding {
+    /// Reads a key in base64 or base64url.
+    ///
+    /// # Errors
+    /// It is in neither.
+    pub fn new(id: &str, key: &str) -> Result<Self, String> {
+        let key = key.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
+        let key = BASE64URL_NOPAD.decode(key.as_bytes());
+        let key = key.map_err(|_| "the EAB key is not in base64: copy it as the CA shows it")?;
+        Ok(Self { id: id.to_owned(), key: hmac::Key::new(hmac::HMAC_SHA256, &key) })
+    }
+}
+
+impl Client {
+    /// Registers the key and agrees to the terms. Answers with the URL of the account, also if it existed before.
+    pub async fn register(
+        &mut self,
+        contact: &[String],
+        binding: Option<Binding>,
+    ) -> Result<String, AcmeError> {
+        let url = self.directory.new_account.clone();
+        let mut payload = json!({"termsOfServiceAgreed": true, "contact": mailto(contact)});
+        if let Some(Binding { id, key }) = binding {
+            let header = json!({"alg": "HS256", "kid": id, "url": url});
+            payload["externalAccountBinding"] =
+                jws(&header, &self.key.jwk(), |text| hmac::sign(&key, text));
+        }
+        self.post(&url, &payload).await?.location()
+    }
+
+    /// The URL of the account that has this key now.
+    pub async fn find_account(&mut self) -> Result<Option<String>, AcmeError> {
+        let url = self.directory.new_account.clone();
+        match self.post(&url, &json!({"onlyReturnExisting": true})).await {
+            Err(error) if error.is("accountDoesNotExist") => Ok(None),
+            reply => reply?.location().map(Some),
+        }
+    }
+
+    /// Gives the account other mail addresses.
+    pub async fn set_contact(&mut self, contact: &[String]) -> Result<(), AcmeError> {
+        self.update(&json!({"contact": mailto(contact)})).await
+    }
+
+    /// Closes the account for good.
+    pub async fn deactivate(&mut self) -> Result<(), AcmeError> {
+        match self.update(&json!({"status": "deactivated"})).await {
+            // The reply to an earlier request was lost.
+            Err(error) if error.is("unauthorized") && error.to_string().contains("deactivated") => {
+                Ok(())
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Gives the account another key.
+    pub async fn change_key(&mut self, new: &AccountKey) -> Result<(), AcmeError> {
+        let url = self.directory.key_change.clone().unwrap_or_default();
+        let payload = json!({"account": self.account, "oldKey": self.key.jwk()});
+        self.post(&url, &new.sign(json!({"url": url}), None, &payload)).await.map(drop)
+    }
+
+    async fn update(&mut self, payload: &Value) -> Result<(), AcmeError> {
+        self.post(&self.account.clone().unwrap_or_default(), payload).await.map(drop)
+    }
+}
+
+fn mailto(contact: &[String]) -> Vec<String> {
+    contact.iter().map(|address| format!("mailto:{address}")).collect()
+}

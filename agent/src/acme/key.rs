@@ -1,0 +1,67 @@
+//! The key of an account, and the requests that it signs (JWS, RFC 7515, with ES256).
+
+use data_encoding::BASE64URL_NOPAD;
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _};
+use rustls::pki_types::PrivatePkcs8KeyDer;
+use rustls::pki_types::pem::PemObject as _;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+/// The key of an account.
+#[derive(Debug)]
+pub struct AccountKey(EcdsaKeyPair);
+
+impl AccountKey {
+    /// Reads a P-256 key in PKCS #8 and PEM.
+    ///
+    /// # Errors
+    /// It is something else.
+    pub fn read(pem: &str) -> Result<Self, String> {
+        let der = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).ok();
+        let pair = der.and_then(|der| {
+            EcdsaKeyPair::from_pkcs8(&ES256, der.secret_pkcs8_der(), &SystemRandom::new()).ok()
+        });
+        pair.map(Self)
+            .ok_or_else(|| "the account key is no P-256 key in PKCS #8 and PEM".to_owned())
+    }
+
+    /// The thumbprint of its public half (RFC 7638).
+    pub fn thumbprint(&self) -> String {
+        BASE64URL_NOPAD.encode(&Sha256::digest(self.jwk().to_string()))
+    }
+
+    /// Its public half, with the members in the order that the thumbprint needs.
+    pub(super) fn jwk(&self) -> Value {
+        let (x, y) = self.0.public_key().as_ref()[1..].split_at(32);
+        let (x, y) = (BASE64URL_NOPAD.encode(x), BASE64URL_NOPAD.encode(y));
+        json!({"crv": "P-256", "kty": "EC", "x": x, "y": y})
+    }
+
+    /// Signs a payload. The header names the account, or else the key itself.
+    pub(super) fn sign(&self, mut header: Value, account: Option<&str>, payload: &Value) -> Value {
+        header["alg"] = "ES256".into();
+        match account {
+            Some(account) => header["kid"] = account.into(),
+            None => header["jwk"] = self.jwk(),
+        }
+        jws(&header, payload, |text| {
+            self.0.sign(&SystemRandom::new(), text).expect("the kernel has random numbers")
+        })
+    }
+}
+
+/// A signed message. The payload `null` stands for the empty one of a POST-as-GET.
+pub(super) fn jws<S: AsRef<[u8]>>(
+    header: &Value,
+    payload: &Value,
+    sign: impl Fn(&[u8]) -> S,
+) -> Value {
+    let encoded = |value: &Value| match value {
+        Value::Null => String::new(),
+        value => BASE64URL_NOPAD.encode(value.to_string().as_bytes()),
+    };
+    let (header, payload) = (encoded(header), encoded(payload));
+    let signature = BASE64URL_NOPAD.encode(sign(format!("{header}.{payload}").as_bytes()).as_ref());
+    json!({"protected": header, "payload": payload, "signature": signature})
+}

@@ -1,0 +1,78 @@
+//! One DNS message and its reply: by UDP, and by TCP where that is cut short or stays silent (RFC 7766).
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::{sleep, timeout};
+
+/// After this time without a reply, the message is sent by TCP as well.
+const TCP_AFTER: Duration = Duration::from_secs(1);
+
+/// How long a reply by UDP may be.
+const DATAGRAM_BYTES_MAX: usize = 4096;
+
+/// Flags in the third byte of a message (RFC 1035, section 4.1.1).
+const IS_REPLY: u8 = 0x80;
+const IS_TRUNCATED: u8 = 0x02;
+
+/// Sends a message and returns the reply. The server may get the message twice.
+pub(super) async fn exchange(
+    server: SocketAddr,
+    message: &[u8],
+    patience: Duration,
+) -> io::Result<Vec<u8>> {
+    let late = async {
+        sleep(TCP_AFTER).await;
+        by_tcp(server, message).await
+    };
+    let exchanging = async {
+        tokio::select! {
+            reply = by_udp(server, message) => match reply {
+                Ok(reply) if reply[2] & IS_TRUNCATED == 0 => Ok(reply),
+                _ => by_tcp(server, message).await,
+            },
+            Ok(reply) = late => Ok(reply),
+        }
+    };
+    timeout(patience, exchanging).await?
+}
+
+/// Whether an error says that this host cannot reach an IPv6 address at all.
+pub(super) fn lacks_route(to: SocketAddr, error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    let errno = Errno::from_io_error(error);
+    to.is_ipv6()
+        && matches!(errno, Some(Errno::NETUNREACH | Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT))
+}
+
+async fn by_udp(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>> {
+    let socket = match server {
+        SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?,
+        SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?,
+    };
+    socket.connect(server).await?;
+    socket.send(message).await?;
+    let mut reply = Vec::with_capacity(DATAGRAM_BYTES_MAX);
+    while !is_reply(&reply, message) {
+        reply.resize(DATAGRAM_BYTES_MAX, 0);
+        let length = socket.recv(&mut reply).await?;
+        reply.truncate(length);
+    }
+    Ok(reply)
+}
+
+async fn by_tcp(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>> {
+    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
+    let mut stream = TcpStream::connect(server).await?;
+    stream.write_all(&[&length.to_be_bytes(), message].concat()).await?;
+    let mut reply = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut reply).await?;
+    if is_reply(&reply, message) { Ok(reply) } else { Err(io::ErrorKind::InvalidData.into()) }
+}
+
+fn is_reply(reply: &[u8], message: &[u8]) -> bool {
+    reply.get(..2) == message.get(..2) && reply.get(2).is_some_and(|flags| flags & IS_REPLY != 0)
+}

@@ -1,0 +1,126 @@
+//! Dynamic updates (RFC 2136) that are signed with TSIG (RFC 8945). They add or delete one value, and leave the
+//! other values of the name alone.
+
+use std::net::SocketAddr;
+use std::time::{Duration, UNIX_EPOCH};
+
+use data_encoding::BASE64;
+use hickory_proto::op::{Message, ResponseCode, update_message};
+use hickory_proto::rr::rdata::TXT;
+use hickory_proto::rr::rdata::tsig::{TsigAlgorithm, TsigError};
+use hickory_proto::rr::{Name, RData, Record, RecordType, TSigner};
+
+use super::dns::{DnsError, ancestry, mnemonic, parse_name, query, shown};
+use super::transport::exchange;
+
+const TTL_SECONDS: u32 = 60;
+
+/// How far the clocks may differ (RFC 8945, section 10).
+const FUDGE_SECONDS: u16 = 300;
+
+/// How long a server may take to sign and store an update.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The server that takes the updates.
+pub(super) struct Primary {
+    pub(super) addresses: Vec<SocketAddr>,
+    signer: TSigner,
+}
+
+impl Primary {
+    /// `key` is in base64.
+    pub(super) fn new(
+        addresses: Vec<SocketAddr>,
+        key_name: &str,
+        algorithm: &str,
+        key: &str,
+    ) -> Result<Self, String> {
+        let key = BASE64.decode(key.trim().as_bytes());
+        let key =
+            key.map_err(|_| "`key` of the plugin is not base64: give the secret of the TSIG key")?;
+        let algorithm = Name::from_ascii(algorithm).map_err(|error| error.to_string())?;
+        let signer = TSigner::new(
+            key,
+            TsigAlgorithm::from_name(algorithm),
+            parse_name(key_name)?,
+            FUDGE_SECONDS,
+        );
+        Ok(Self { addresses, signer: signer.map_err(|error| error.to_string())? })
+    }
+
+    /// Adds a TXT value to a name, or deletes it. Doing either twice changes nothing more.
+    pub(super) async fn update(
+        &self,
+        name: &Name,
+        value: String,
+        is_added: bool,
+    ) -> Result<(), String> {
+        let (server, zone) = self.zone_of(name).await?;
+        let value = TXT::try_from(value).map_err(|error| error.to_string())?;
+        let record = Record::from_rdata(name.clone(), TTL_SECONDS, RData::TXT(value));
+        let mut message = match is_added {
+            true => update_message::append(record.into(), zone, false, false),
+            false => update_message::delete_by_rdata(record.into(), zone, false),
+        };
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let verifier = message.finalize(&self.signer, now).map_err(|error| error.to_string())?;
+        let message = message.to_vec().map_err(|error| error.to_string())?;
+
+        let failed = |why: &str| format!("the update of {} at {server} failed: {why}", shown(name));
+        let bytes = exchange(server, &message, UPDATE_TIMEOUT).await;
+        let bytes = bytes.map_err(|error| failed(&error.to_string()))?;
+        let reply = Message::from_vec(&bytes).map_err(|_| failed("the reply is malformed"))?;
+        if let Some(why) = refusal(&reply) {
+            return Err(failed(&why));
+        }
+        let is_signed = reply.signature.is_some()
+            && verifier.is_some_and(|mut verifier| verifier.verify(&bytes).is_ok());
+        if is_signed { Ok(()) } else { Err(failed("the reply is not signed with the TSIG key")) }
+    }
+
+    /// The first address that answers, and the zone that holds the name there.
+    async fn zone_of(&self, name: &Name) -> Result<(SocketAddr, Name), String> {
+        let mut why = "the server has no SOA record for it".to_owned();
+        for server in &self.addresses {
+            match zone_at(*server, name).await {
+                Ok(Some(zone)) => return Ok((*server, zone)),
+                Ok(None) => {}
+                Err(DnsError::Silent(_, error)) => {
+                    why = format!("{server} does not answer ({error})")
+                }
+                Err(error) => why = error.to_string(),
+            }
+        }
+        Err(format!(
+            "the zone of {} is not found: {why}; check `server` of the plugin",
+            shown(name)
+        ))
+    }
+}
+
+async fn zone_at(server: SocketAddr, name: &Name) -> Result<Option<Name>, DnsError> {
+    for asked in ancestry(name) {
+        let reply = query(server, &asked, RecordType::SOA).await?;
+        let is_ours =
+            |one: &&Record| one.record_type() == RecordType::SOA && one.name.zone_of(name);
+        if let Some(soa) = reply.all_sections().find(is_ours) {
+            return Ok(Some(soa.name.clone()));
+        }
+    }
+    Ok(None)
+}
+
+fn refusal(reply: &Message) -> Option<String> {
+    let error = reply.signature().and_then(|signature| signature.data.error);
+    let advice = match (error, reply.response_code) {
+        (None, ResponseCode::NoError) => return None,
+        (Some(TsigError::BadTime), _) => "set the clocks of this node and of the server",
+        (Some(TsigError::BadSig), _) => "check the TSIG secret in `key` of the plugin",
+        (Some(_), _) | (_, ResponseCode::Refused | ResponseCode::NotAuth) => {
+            "check `key-name` and `key-algorithm`, and that the server lets this TSIG key update the name"
+        }
+        (None, _) => "see the log of the server",
+    };
+    let code = error.map_or_else(|| mnemonic(reply.response_code), mnemonic);
+    Some(format!("the server refused it with {code}; {advice}"))
+}

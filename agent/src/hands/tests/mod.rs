@@ -1,0 +1,71 @@
+//! The requests for certificates, asked over a socket as the agent asks them.
+
+mod challenges;
+mod deploying;
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+use tempfile::TempDir;
+use tokio::net::UnixListener;
+
+use super::Hands;
+use super::serving::Work;
+
+/// Hands with a folder of their own. They end with the runtime of the test.
+struct Host {
+    folder: TempDir,
+    hands: Hands,
+}
+
+impl Host {
+    fn listing(list: &str) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let socket = folder.path().join("socket");
+        let listener = UnixListener::bind(&socket).unwrap();
+        let host = Self { folder, hands: Hands::at(socket) };
+        host.write("hands.toml", list);
+        let work = Work::listed_in(host.path("hands.toml"));
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(work.clone().answer(stream));
+            }
+        });
+        host
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().canonicalize().unwrap().join(name)
+    }
+
+    /// `~/` in the text stands for the folder of the host.
+    fn write(&self, name: &str, text: &str) {
+        let path = self.path(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, text.replace("~/", self.path("").to_str().unwrap())).unwrap();
+        fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    fn mode(&self, name: &str) -> u32 {
+        fs::metadata(self.path(name)).unwrap().permissions().mode() & 0o7777
+    }
+
+    fn names(&self, folder: &str) -> Vec<String> {
+        let entries = fs::read_dir(self.path(folder)).unwrap();
+        let mut names: Vec<_> =
+            entries.map(|it| it.unwrap().file_name().into_string().unwrap()).collect();
+        names.sort();
+        names
+    }
+}
+
+#[track_caller]
+fn assert_refused<T: std::fmt::Debug>(outcome: Result<T, String>, words: &str) {
+    let why = outcome.unwrap_err();
+    assert!(why.contains(words) && !why.contains("hunter2") && !why.contains("BEGIN"), "{why}");
+}

@@ -1,0 +1,224 @@
+//! Certificates by commands and by pages, with the Data Center's own CA. The tests with ACME need a real CA, and are
+//! among those of whole agents.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::time::Duration;
+
+use peerage_proto::api::Exit;
+use serde_json::{Value, json};
+
+use super::DEADLINE;
+use super::agent::Agent;
+use super::commands::TERMINAL;
+
+#[tokio::test]
+async fn a_certificate_is_followed_to_all_nodes_renewed_on_one_and_removed() {
+    let (first, _second) = Agent::pair().await;
+    assert_eq!(first.run("ca show").await.exit, Exit::NotFound);
+    first.do_it("ca init").await;
+    assert!(first.do_it("ca export").await.out.starts_with("-----BEGIN CERTIFICATE-----"));
+
+    let added = first.do_it("cert add db {node}.db.internal --ca internal").await;
+    assert!(added.out.is_empty() && added.err.contains("on 2 of 2 nodes"), "{added:?}");
+    let before = first.do_it("cert show db").await.out;
+    assert!(before.contains("pve-2.db.internal") && before.contains("all done"), "{before}");
+    let renewed = first.do_it("cert renew db --on pve-2 --json").await.json();
+    for instance in renewed["instances"].as_array().unwrap() {
+        let is_kept = before.contains(instance["leaf"]["serial"].as_str().unwrap());
+        assert_eq!(is_kept, instance["node"] == "pve-1", "{renewed}");
+    }
+
+    let foreign = first.run("cert add bank bank.example.com --ca internal").await;
+    assert!(foreign.exit == Exit::Refused && foreign.err.contains("--permit"), "{foreign:?}");
+    first.do_it("cert remove db").await;
+    assert_eq!(first.run("cert show db").await.exit, Exit::NotFound);
+}
+
+#[tokio::test]
+async fn a_certificate_that_is_not_deployed_fails_its_command_and_stands_in_the_inbox() {
+    let agent = with_ca().await;
+    let added = agent.run("cert add db db.internal --ca internal folder=/etc/ssl/db --json").await;
+    assert_eq!((added.exit, &added.json()["state"]), (Exit::Failed, &json!("undeployed")));
+    let who = agent.signed_in().await;
+    for path in ["/", "/certs"] {
+        let page = agent.page(path, &who).await.body;
+        assert!(page.contains("The certificate db is issued, not deployed"), "{page}");
+    }
+}
+
+#[tokio::test]
+async fn a_plan_tells_the_days_and_nothing_final_is_done_unasked() {
+    let agent = Agent::founder().await;
+    let plan = agent.do_it("cert plan hosts {node}.example.org --count 1000").await.out;
+    assert!(plan.contains("133 days") && plan.contains("*.example.org"), "{plan}");
+    assert_eq!(agent.do_it("cert list --json").await.json(), json!([]));
+    for words in ["cert revoke hosts", "acme account deactivate le"] {
+        assert!(agent.run(words).await.err.contains("--yes"), "{words}");
+        assert!(
+            agent.run_with(words, "n\n", TERMINAL).await.err.contains("you said no"),
+            "{words}"
+        );
+        assert_eq!(agent.run_with(words, "y\n", TERMINAL).await.exit, Exit::NotFound, "{words}");
+    }
+}
+
+#[tokio::test]
+async fn the_secret_of_a_plugin_is_never_shown_and_outlasts_an_edit() {
+    let agent = Agent::founder().await;
+    let add = "acme plugin add dns rfc2136 server=ns.example.org key-name=acme key=-";
+    assert_eq!(agent.run_with(add, "aHVudGVyMg==", Default::default()).await.exit, Exit::Done);
+    let who = agent.signed_in().await;
+    let form = "name=dns&type=rfc2136&field=key&was=&value=&field=server-port&was=&value=5353";
+    assert_eq!(agent.post("/acme/edit-plugin", &who, form).await.status, 303);
+    let page = agent.page("/acme/edit-plugin?name=dns", &who).await.body;
+    for shown in [page, agent.do_it("acme plugin list").await.out] {
+        assert!(shown.contains("5353") && !shown.contains("aHVudGVy"), "{shown}");
+    }
+    assert!(agent.do_it("settings get acme/plugins/dns --reveal").await.out.contains("aHVudGVy"));
+}
+
+#[tokio::test]
+async fn the_folders_of_three_programs_are_recognised_and_imported() {
+    let agent = Agent::founder().await;
+    let root = agent.folder();
+    lay(&root.join("certbot/live/shop.example.org"), "fullchain.pem", "privkey.pem");
+    fs::write(root.join("certbot/live/README"), "").unwrap();
+    for folder in ["acme.sh/*.example.org", "acme.sh/*.example.org_ecc"] {
+        lay(&root.join(folder), "fullchain.cer", "*.example.org.key");
+    }
+    for folder in ["pve/nodes/here", "pve/nodes/there"] {
+        lay(&root.join(folder), "pveproxy-ssl.pem", "pveproxy-ssl.key");
+    }
+    symlink("nodes/here", root.join("pve/local")).unwrap();
+    let import = async |rest: &str| {
+        agent.run(&format!("cert import --json {}/{rest}", root.display())).await
+    };
+
+    assert_eq!(import("certbot --dry-run").await.json()[0]["program"], "certbot");
+    assert_eq!(import("acme.sh --name both").await.exit, Exit::Usage);
+    assert_eq!(import("").await.exit, Exit::NotFound);
+    assert_eq!(agent.do_it("cert list --json").await.json(), json!([]));
+    for (rest, expected) in [
+        ("certbot", &["shop.example.org"][..]),
+        ("acme.sh", &["wildcard.example.org", "wildcard.example.org-2"]),
+        ("pve", &["pveproxy-here"]),
+        ("pve/nodes/there --name other", &["other"]),
+    ] {
+        assert_eq!(names(&import(rest).await.json()), expected);
+        shows(&agent, &format!("cert show {}", expected[0]), "all done").await;
+    }
+
+    // A key that belongs to another certificate keeps only its own certificate out.
+    let broken = root.join("certbot/live/broken");
+    lay(&broken, "fullchain.pem", "privkey.pem");
+    lay(&broken, "other.pem", "privkey.pem");
+    let partly = import("certbot").await;
+    assert!(partly.exit != Exit::Done && partly.err.contains("broken was not"), "{partly:?}");
+    assert_eq!(names(&partly.json()), ["shop.example.org"]);
+}
+
+#[tokio::test]
+async fn rights_on_one_certificate_reach_no_other_and_not_the_ca() {
+    let agent = with_ca().await;
+    for words in [
+        "cert add db db.internal --ca internal",
+        "user add ada",
+        "role add keeper cert.audit cert.modify",
+        "grant add --to user:ada --role keeper --path /certs/db",
+    ] {
+        agent.do_it(words).await;
+    }
+    let (ada, reader) =
+        (agent.bearer("all", "ada", "all").await, agent.bearer("read", "ada", "read").await);
+    assert_eq!(names(&agent.ask_with("GET /api/v1/certs", &ada, "").await.json()), ["db"]);
+    for (who, path, status) in [
+        (&ada, "certs/db/order", 200),
+        (&reader, "certs/db/order", 403),
+        (&ada, "certs/pages/order", 403),
+        (&ada, "certs/db2", 403),
+        (&ada, "acme/plugins/db", 403),
+        (&ada, "ca/rotate", 403),
+    ] {
+        let reply = agent.ask_with(&format!("POST /api/v1/{path}"), who, "{}").await;
+        assert_eq!(reply.status, status, "{path}: {reply:?}");
+    }
+    let list = agent.page("/certs", &ada).await.body;
+    assert!(list.contains("/certs/db") && !list.contains("/certs/pages"), "{list}");
+    assert_eq!(agent.page("/certs/pages", &ada).await.status, 403);
+    assert_eq!(agent.post("/certs/pages/remove", &ada, "").await.status, 403);
+    assert!(agent.page("/certs/db", &ada).await.body.contains("/certs/db/remove"));
+    assert!(!agent.page("/certs/db", &reader).await.body.contains("/certs/db/remove"));
+}
+
+#[tokio::test]
+async fn the_removal_of_a_node_asks_for_a_rotation_until_it_is_finished() {
+    let (first, _second) = Agent::pair().await;
+    first.do_it("ca init").await;
+    shows(&first, "cert list", "2/2").await;
+    first.do_it("remove pve-2").await;
+    let who = first.signed_in().await;
+    shows(&first, "settings secrets", "peerage ca rotate").await;
+    assert!(first.page("/settings", &who).await.body.contains("<code>peerage ca rotate</code>"));
+    let is_asked =
+        async || first.page("/", &who).await.body.contains("know the key of the CA: pve-2");
+
+    assert!(first.do_it("ca rotate").await.err.contains("--finish"));
+    assert!(is_asked().await);
+    assert_eq!(first.page("/ca/root.crt", &who).await.body.matches("BEGIN CERTIFICATE").count(), 2);
+    first.do_it("ca rotate --finish --force").await;
+    assert!(!is_asked().await);
+}
+
+#[tokio::test]
+async fn a_long_list_has_pages_and_the_form_adds_no_name_twice() {
+    let agent = Agent::founder().await;
+    for number in 0..52 {
+        agent.do_it(&format!("cert add site-{number} a.internal --ca internal disable=true")).await;
+    }
+    let who = agent.signed_in().await;
+    for (query, rows) in [("", 50), ("page=1", 2), ("page=99", 2), ("q=site-5+state:disabled", 3)] {
+        let page = agent.page(&format!("/certs?{query}"), &who).await.body;
+        assert_eq!(page.matches("href=\"/certs/site-").count(), rows, "{query}");
+    }
+    let again =
+        agent.post("/edit-cert", &who, "new=true&type=internal&name=site-1&button=seen").await;
+    assert!(again.body.contains("site-1 is taken"), "{again:?}");
+}
+
+async fn with_ca() -> Agent {
+    let agent = Agent::founder().await;
+    agent.do_it("ca init").await;
+    agent
+}
+
+/// Repeats a command until it says this.
+async fn shows(agent: &Agent, words: &str, text: &str) {
+    let begun = tokio::time::Instant::now();
+    loop {
+        let said = agent.do_it(words).await;
+        if said.out.contains(text) || said.err.contains(text) {
+            return;
+        }
+        assert!(begun.elapsed() < DEADLINE, "never {text:?}: {said:?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// A chain and its key, in PEM.
+pub(super) fn self_signed() -> (String, String) {
+    let made = rcgen::generate_simple_self_signed(["shop.example.org".to_owned()]).unwrap();
+    (made.cert.pem(), made.signing_key.serialize_pem())
+}
+
+fn lay(folder: &Path, chain_file: &str, key_file: &str) {
+    let (chain, key) = self_signed();
+    fs::create_dir_all(folder).unwrap();
+    fs::write(folder.join(chain_file), chain).unwrap();
+    fs::write(folder.join(key_file), key).unwrap();
+}
+
+fn names(certs: &Value) -> Vec<&str> {
+    certs.as_array().unwrap().iter().map(|cert| cert["name"].as_str().unwrap()).collect()
+}

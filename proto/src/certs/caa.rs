@@ -1,0 +1,130 @@
+//! Whether CAA records let a CA issue (RFC 8659), for this account and by this challenge (RFC 8657).
+
+use super::challenge::Claim;
+
+/// The tags that a CA understands. Any other tag forbids issuing if it is critical.
+const KNOWN_TAGS: [&str; 7] =
+    ["issue", "issuewild", "iodef", "issuemail", "issuevmc", "contactemail", "contactphone"];
+
+/// A CAA record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Caa {
+    /// Whether a CA must understand the tag.
+    pub is_critical: bool,
+    /// Such as `issue`.
+    pub tag: String,
+    /// Such as `letsencrypt.org; validationmethods=dns-01`.
+    pub value: String,
+}
+
+impl Caa {
+    /// Judges the records of a name, or those of its nearest parent that has any. `method` is the type of the
+    /// challenge, such as `http-01`.
+    ///
+    /// # Errors
+    /// Why the CA will refuse, and what to change.
+    pub fn judge(records: &[Self], name: &str, claim: &Claim, method: &str) -> Result<(), String> {
+        let Some(identity) = claim.caa_identities.first() else { return Ok(()) };
+        let is_unknown = |record: &Self| !KNOWN_TAGS.iter().any(|tag| record.has(tag));
+        if let Some(Self { tag, .. }) =
+            records.iter().find(|one| one.is_critical && is_unknown(one))
+        {
+            return Err(format!("a critical CAA record has the unknown tag {tag:?}: remove it"));
+        }
+        let is_wild = name.starts_with("*.") && records.iter().any(|one| one.has("issuewild"));
+        let tag = if is_wild { "issuewild" } else { "issue" };
+        let mut refusal = None;
+        for record in records.iter().filter(|record| record.has(tag)) {
+            let (issuer, parameters) = record.value.split_once(';').unwrap_or((&record.value, ""));
+            if claim.caa_identities.iter().any(|ours| ours.eq_ignore_ascii_case(issuer.trim())) {
+                let Some(why) = objection(parameters, claim, method) else { return Ok(()) };
+                refusal = Some(why);
+            }
+            refusal.get_or_insert_with(|| {
+                format!("the CAA records do not allow this CA: add `CAA 0 {tag} \"{identity}\"`")
+            });
+        }
+        refusal.map_or(Ok(()), Err)
+    }
+
+    fn has(&self, tag: &str) -> bool {
+        self.tag.eq_ignore_ascii_case(tag)
+    }
+}
+
+/// Why the parameters of a record that names the CA forbid this order.
+fn objection(parameters: &str, claim: &Claim, method: &str) -> Option<String> {
+    let (mut accounts, mut methods) = (Vec::new(), Vec::new());
+    for parameter in parameters.split(';').filter(|parameter| !parameter.trim().is_empty()) {
+        let Some((key, value)) = parameter.split_once('=') else {
+            return Some("a parameter of the CAA record is malformed: write KEY=VALUE".into());
+        };
+        match key.trim().to_ascii_lowercase().as_str() {
+            "accounturi" => accounts.push(value.trim()),
+            "validationmethods" => methods.push(value.trim()),
+            _ => {}
+        }
+    }
+    let account = claim.account_url.as_str();
+    if accounts.len() > 1 || methods.len() > 1 {
+        Some("the CAA record repeats a parameter: write one record for each".into())
+    } else if accounts.first().is_some_and(|allowed| *allowed != account) {
+        Some(format!("the CAA record is for another account: add one with accounturi={account}"))
+    } else if methods.first().is_some_and(|list| list.split(',').all(|one| one != method)) {
+        Some(format!("the CAA record does not allow {method}: add it to validationmethods"))
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_record_that_names_the_ca_is_enough() {
+        assert!(allows("a.test", &[]));
+        assert!(allows("a.test", &["iodef mailto:a@a.test"]));
+        assert!(allows("a.test", &["issue ;", "ISSUE  CA.test ; other=1"]));
+        assert!(!allows("a.test", &["issue ;"]));
+        assert!(!allows("a.test", &["issue other.test"]));
+    }
+
+    #[test]
+    fn issuewild_replaces_issue_for_wildcards_only() {
+        let records = ["issue ca.test", "issuewild ;"];
+        assert!(allows("a.test", &records) && !allows("*.a.test", &records));
+        assert!(allows("*.a.test", &["issue ;", "issuewild ca.test"]));
+        assert!(!allows("*.a.test", &["issue ;"]));
+    }
+
+    #[test]
+    fn parameters_bind_the_account_and_the_method() {
+        let with = |parameters: &str| allows("a.test", &[&format!("issue ca.test; {parameters}")]);
+        assert!(with("accounturi=urn:1; validationmethods=http-01,dns-01"));
+        assert!(!with("accounturi=urn:2"));
+        assert!(!with("accounturi=urn:1; accounturi=urn:1"));
+        assert!(!with("validationmethods=http-01"));
+        assert!(!with("accounturi"));
+    }
+
+    #[test]
+    fn an_unknown_critical_tag_forbids_unless_the_ca_has_no_identity() {
+        assert!(allows("a.test", &["new x", "!issue ca.test"]));
+        assert!(!allows("a.test", &["!new x", "issue ca.test"]));
+        assert!(Caa::judge(&[record("!new x")], "a.test", &Claim::default(), "dns-01").is_ok());
+    }
+
+    fn allows(name: &str, records: &[&str]) -> bool {
+        let caa_identities = vec!["ca.test".into()];
+        let claim = Claim { account_url: "urn:1".into(), caa_identities, ..Claim::default() };
+        let records: Vec<_> = records.iter().map(|text| record(text)).collect();
+        Caa::judge(&records, name, &claim, "dns-01").is_ok()
+    }
+
+    /// Reads `TAG VALUE`, with `!` in front where it is critical.
+    fn record(text: &str) -> Caa {
+        let (tag, value) = text.trim_start_matches('!').split_once(' ').unwrap();
+        Caa { is_critical: text.starts_with('!'), tag: tag.into(), value: value.into() }
+    }
+}

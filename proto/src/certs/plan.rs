@@ -1,0 +1,125 @@
+//! What a certificate costs against the CA's limits, told before anything is sent.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::budget::buckets;
+use super::{DAY_MS, DIRECTORIES, Fleet, Limit, Limits, Shape, Spec};
+
+/// What the first certificates of a setting cost.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Plan {
+    /// How many certificates it takes.
+    pub certificates: u64,
+    /// How many of them are yet to be ordered.
+    pub orders: u64,
+    /// The names of one of them.
+    pub example: Vec<String>,
+    /// For each limit, the subject that is most short of it. Empty where the issuer has no known limits.
+    pub costs: Vec<Cost>,
+    /// How long it takes until the limits allow the last order, in seconds.
+    pub seconds: u64,
+    /// The same in whole days.
+    pub days: u64,
+    /// A way that takes less, in words.
+    pub cheaper: Option<String>,
+}
+
+/// What a plan takes of one limit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Cost {
+    /// The limit.
+    pub limit: Limit,
+    /// What it counts by: an account, a domain or a set of names.
+    pub subject: String,
+    /// How many the plan needs.
+    pub needed: u64,
+    /// How many are left now.
+    pub left: u64,
+    /// How long it takes until the limit allows all, in seconds.
+    pub seconds: u64,
+}
+
+impl Fleet {
+    /// Plans a certificate for its members, or for so many nodes. Without a known account, the limits are those of
+    /// Let's Encrypt.
+    ///
+    /// # Errors
+    /// Why no certificate can have these names, in words.
+    pub fn plan(&self, name: &str, spec: &Spec, nodes: Option<u32>) -> Result<Plan, String> {
+        let authority = self.catalog.authority().ok();
+        let (mut plan, mut sets) = (Plan::default(), Vec::new());
+        for slot in super::Catalog::slots(name, spec, &self.roster) {
+            let member = slot.node.and_then(|node| self.roster.member(&node));
+            plan.example = spec.names_of(member, authority)?;
+            plan.certificates += 1;
+            let issued = self.catalog.record(&slot).issued.as_ref();
+            if issued.is_none_or(|issued| issued.leaf.names != plan.example) {
+                sets.push(plan.example.clone());
+            }
+        }
+        let nodes = nodes.filter(|_| spec.shape != Shape::Shared).map_or(0, u64::from);
+        for number in plan.certificates..nodes {
+            let named = |name: &String| match name.as_str() {
+                "{address}" => None,
+                name => Some(name.replace("{node}", &format!("node-{number}")).to_lowercase()),
+            };
+            let names: BTreeSet<_> = spec.names.iter().filter_map(named).collect();
+            // An address that is not known yet shares no limit with another one.
+            let is_by_address = spec.shape == Shape::Address || names.len() < spec.names.len();
+            let address = is_by_address.then(|| format!("the address of node-{number}"));
+            sets.push(names.into_iter().chain(address).collect());
+            plan.certificates += 1;
+        }
+        plan.orders = sets.len() as u64;
+        plan.costs = spec.account().map(|account| self.costs(account, &sets)).unwrap_or_default();
+        plan.seconds = plan.costs.iter().map(|cost| cost.seconds).max().unwrap_or(0);
+        plan.days = plan.seconds / (DAY_MS / 1000);
+        plan.cheaper = cheaper(spec).filter(|_| plan.seconds > 0 && plan.orders > 1);
+        Ok(plan)
+    }
+
+    fn costs(&self, account: &str, sets: &[Vec<String>]) -> Vec<Cost> {
+        let directory = match self.catalog.account(account) {
+            Ok(account) if account.limits() == Limits::None => return Vec::new(),
+            Ok(account) => &account.directory,
+            Err(_) => DIRECTORIES[0].1,
+        };
+        let (budget, mut needs) = (self.budget(directory), BTreeMap::new());
+        for bucket in sets.iter().flat_map(|names| buckets(account, names)) {
+            *needs.entry(bucket).or_insert(0) += 1;
+        }
+        let worst = |limit: Limit| {
+            let needs = needs.iter().filter(|(bucket, _)| bucket.0 == limit);
+            let (free_ms, bucket, &needed) = needs
+                .map(|(it, needed)| (budget.free_ms(it, *needed, self.now_ms), it, needed))
+                .max()?;
+            let (left, subject) = (budget.left(bucket, self.now_ms), bucket.1.clone());
+            let seconds = free_ms.saturating_sub(self.now_ms) / 1000;
+            Some(Cost { limit, subject, needed, left, seconds })
+        };
+        [Limit::Orders, Limit::Domain, Limit::Set].into_iter().filter_map(worst).collect()
+    }
+}
+
+fn cheaper(spec: &Spec) -> Option<String> {
+    let wildcard = |name: &String| match name.split_once('.') {
+        Some((first, rest)) if first.contains('{') => format!("*.{rest}"),
+        _ => name.clone(),
+    };
+    let names = Vec::from_iter(spec.names.iter().map(wildcard)).join(", ");
+    Some(match spec.shape {
+        Shape::Shared => return None,
+        Shape::Node if names.contains('*') && !names.contains('{') => {
+            format!(
+                "one shared wildcard certificate for {names} takes one order, with a DNS plugin"
+            )
+        }
+        Shape::Node if !names.contains('{') => {
+            format!("one shared certificate for {names} takes one order")
+        }
+        _ => "the Data Center's own CA has no limits: see `peerage ca init`".to_owned(),
+    })
+}

@@ -1,0 +1,184 @@
+//! The orders that wait for one account, and which of them may go to the CA now.
+//!
+//! Every node can work this out. One node, the clerk of the account, writes the permits, so that two nodes do not
+//! spend the same token.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use super::budget::Budget;
+use super::{Case, Fleet, HOUR_MS, Limit, MINUTE_MS, Record, Slot, Trouble};
+
+/// How many orders of one account are open at once.
+const OPEN_MAX: usize = 16;
+
+/// How long one answer of the CA pauses other certificates at most. It may be about one name alone.
+const PAUSE_MAX_MS: u64 = 3 * HOUR_MS;
+
+/// How long a rollover holds orders back. One that is stuck leaves the old key in force.
+const ROLLOVER_MAX_MS: u64 = 5 * MINUTE_MS;
+
+/// An order that waits for its permit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Turn {
+    /// Its certificate.
+    pub slot: Slot,
+    /// Its attempt.
+    pub attempt: u64,
+    /// What keeps it back; `None` where it may go.
+    pub hold: Option<Hold>,
+}
+
+/// What keeps an order back. Times are in milliseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Hold {
+    /// The account is being registered, or gets another key.
+    Account,
+    /// The CA is left alone until then, because of this answer.
+    Paused(u64, String),
+    /// This limit is used up for this subject until then.
+    Limit(u64, Limit, String),
+    /// Other orders are open: many, or one for the same name.
+    Busy,
+}
+
+impl Hold {
+    /// When it ends, where that is known.
+    pub fn until_ms(&self) -> Option<u64> {
+        match self {
+            Self::Paused(until_ms, _) | Self::Limit(until_ms, ..) => Some(*until_ms),
+            Self::Account | Self::Busy => None,
+        }
+    }
+}
+
+impl fmt::Display for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Account => f.write_str("its account is being registered, or gets a new key"),
+            Self::Paused(_, words) => write!(f, "all orders of its account pause: {words}"),
+            Self::Limit(_, limit, subject) => {
+                write!(f, "{subject} has reached the limit of {}", limit.words())
+            }
+            Self::Busy => f.write_str("other orders go first"),
+        }
+    }
+}
+
+/// What keeps each waiting order back.
+pub type Holds = BTreeMap<Slot, Hold>;
+
+impl Fleet {
+    /// What keeps the orders of all accounts back.
+    pub fn holds(&self) -> Holds {
+        let turns = self.catalog.accounts.keys().flat_map(|account| self.queue(account));
+        turns.filter_map(|turn| Some((turn.slot, turn.hold?))).collect()
+    }
+
+    /// The orders of an account that wait for a permit, the most urgent first.
+    pub fn queue(&self, account: &str) -> Vec<Turn> {
+        let Ok(said) = self.catalog.account(account) else { return Vec::new() };
+        let (open, mut waiting): (Vec<_>, Vec<_>) =
+            self.attempts(account).partition(|case| case.record.permit.is_some());
+        if waiting.is_empty() {
+            return Vec::new();
+        }
+        waiting.sort_by_key(|case| {
+            let ends = case.record.issued.as_ref().map_or(u64::MAX, |it| it.leaf.until_ms);
+            (ends, case.record.order.as_ref().map(|order| order.at_ms))
+        });
+        let (pause, open_max) = self.pause(account);
+        let is_recent =
+            self.catalog.accounts[account].changed_ms.abs_diff(self.now_ms) < ROLLOVER_MAX_MS;
+        let is_held = said.is_unsettled() && (said.url.is_none() || is_recent);
+        let common = is_held.then_some(Hold::Account).or(pause);
+        let mut open_orders = OpenOrders {
+            budget: self.budget(&said.directory),
+            names: BTreeSet::new(),
+            room: open_max,
+        };
+        open.iter().for_each(|case| open_orders.add(case));
+        let turn = |case: Case| {
+            let hold = common.clone().or_else(|| open_orders.hold(&case));
+            if hold.is_none() {
+                open_orders.add(&case);
+            }
+            Some(Turn { attempt: case.record.order.as_ref()?.attempt?, slot: case.slot, hold })
+        };
+        waiting.into_iter().filter_map(turn).collect()
+    }
+
+    /// Whether any order of an account is at the CA now.
+    pub fn has_open_orders(&self, account: &str) -> bool {
+        self.attempts(account).any(|case| case.record.permit.is_some())
+    }
+
+    /// The certificates of an account on whose orders a node works or waits.
+    fn attempts(&self, account: &str) -> impl Iterator<Item = Case<'_>> {
+        self.catalog.records.iter().filter_map(move |(slot, record)| {
+            let order = record.order.as_ref().filter(|order| order.attempt.is_some())?;
+            let case = self.case(slot).filter(|case| case.spec.account() == Some(account))?;
+            let is_held = self.roster.is_current(&order.holder)
+                && !self.away.contains_key(&order.holder)
+                && !case.spec.disable;
+            (is_held && case.stalls_ms() > self.now_ms).then_some(case)
+        })
+    }
+
+    /// The failure in a record, if the CA of this account caused it.
+    pub(super) fn pause_in<'r>(&self, record: &'r Record, account: &str) -> Option<&'r Trouble> {
+        record.trouble.as_ref().filter(|it| {
+            it.pause_ms > 0 && it.account.as_deref() == Some(account) && self.is_credible(it.at_ms)
+        })
+    }
+
+    /// The pause that the CA has caused, and how many orders may be open. After a pause one order goes ahead alone.
+    fn pause(&self, account: &str) -> (Option<Hold>, usize) {
+        let records = self.catalog.records.iter().filter(|(slot, _)| {
+            self.catalog.spec(&slot.name).is_ok_and(|spec| spec.account() == Some(account))
+        });
+        let pauses = records.clone().filter_map(|(_, record)| {
+            let trouble = self.pause_in(record, account)?;
+            Some((trouble.pause_ms.min(trouble.at_ms.saturating_add(PAUSE_MAX_MS)), trouble))
+        });
+        let Some((until_ms, trouble)) = pauses.max_by_key(|(until_ms, _)| *until_ms) else {
+            return (None, OPEN_MAX);
+        };
+        let mut issued = records.filter_map(|(_, record)| record.issued.as_ref());
+        let open_max = if issued.any(|issued| issued.at_ms > until_ms) { OPEN_MAX } else { 1 };
+        ((until_ms > self.now_ms).then(|| Hold::Paused(until_ms, trouble.words.clone())), open_max)
+    }
+}
+
+/// What the open orders have taken.
+struct OpenOrders {
+    budget: Budget,
+    names: BTreeSet<String>,
+    room: usize,
+}
+
+impl OpenOrders {
+    fn add(&mut self, case: &Case) {
+        self.room = self.room.saturating_sub(1);
+        self.names.extend(hosts(case));
+        for bucket in case.buckets() {
+            self.budget.take(bucket, case.fleet.now_ms, case.fleet.weight());
+        }
+    }
+
+    fn hold(&self, case: &Case) -> Option<Hold> {
+        if self.room == 0 || hosts(case).any(|host| self.names.contains(&host)) {
+            return Some(Hold::Busy);
+        }
+        let now_ms = case.fleet.now_ms;
+        let buckets = hosts(case).map(|host| (Limit::Failures, host)).chain(case.buckets());
+        let (free_ms, (limit, subject)) =
+            buckets.map(|bucket| (self.budget.free_ms(&bucket, 1, now_ms), bucket)).max()?;
+        (free_ms > now_ms).then_some(Hold::Limit(free_ms, limit, subject))
+    }
+}
+
+/// The names that the CA validates: a wildcard is validated at its domain.
+fn hosts<'a>(case: &'a Case) -> impl Iterator<Item = String> + 'a {
+    case.names.iter().flatten().map(|name| name.trim_start_matches("*.").to_owned())
+}

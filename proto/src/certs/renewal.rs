@@ -1,0 +1,44 @@
+//! When a certificate is renewed, and when a failed attempt is repeated.
+
+use super::{DAY_MS, Issued, Leaf, SECOND_MS, Window, digest};
+
+/// Certificates that live less than this are renewed at half of their life, and others at two thirds.
+const SHORT_LIFE_MS: u64 = 10 * DAY_MS;
+
+impl Leaf {
+    /// The moment at which this many thousandths of its life have passed.
+    pub fn at_ms(&self, thousandths: u64) -> u64 {
+        self.from_ms.saturating_add(self.life_ms() / 1000 * thousandths)
+    }
+
+    /// How long it lives, in milliseconds.
+    pub fn life_ms(&self) -> u64 {
+        self.until_ms.saturating_sub(self.from_ms)
+    }
+}
+
+impl Issued {
+    /// When it is renewed: at a moment in the CA's window or in ours that is the same on every node.
+    pub fn renewal_ms(&self, window: Option<&Window>) -> u64 {
+        let leaf = &self.leaf;
+        let usual = if leaf.life_ms() < SHORT_LIFE_MS { 500 } else { 667 };
+        let (from, until) = match window {
+            Some(window) => (window.from_ms, window.until_ms),
+            None => (leaf.at_ms(usual - 10), leaf.at_ms(usual + 10)),
+        };
+        let moment = from + digest(&leaf.serial) % until.saturating_sub(from).max(1);
+        // A wrong window neither lets it expire nor causes orders without a pause.
+        moment.max(self.at_ms.saturating_add(leaf.life_ms() / 1000)).min(leaf.at_ms(900))
+    }
+}
+
+/// The wait after `count` failures in a row: 1, 10 and 100 times `first_seconds`, then a day. It is at most a quarter
+/// of the life that is left, so that a CA that comes back in time is asked in time.
+pub fn retry_delay_ms(first_seconds: u64, count: u32, left_ms: Option<u64>) -> u64 {
+    let first = first_seconds.saturating_mul(SECOND_MS);
+    let delay = match count {
+        0..=3 => first.saturating_mul(10u64.pow(count.saturating_sub(1))).min(DAY_MS),
+        _ => DAY_MS,
+    };
+    left_ms.map_or(delay, |left| delay.min(left / 4)).max(first)
+}

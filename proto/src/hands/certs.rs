@@ -1,0 +1,179 @@
+//! What root does for certificates: it deploys their files, and publishes the answers to challenges (RFC 8555, 8).
+//!
+//! Parts of these requests become file names and the arguments of root's scripts, so each has a narrow alphabet.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+/// How many digits a serial number may have. RFC 5280 allows 40, and not all authorities keep to that.
+const SERIAL_DIGITS_MAX: usize = 128;
+
+/// How long a key and its chain may be together, in bytes.
+const PEM_BYTES_MAX: usize = 256 * 1024;
+
+/// How long a token, a thumbprint or the value of a record may be, in bytes.
+const TOKEN_BYTES_MAX: usize = 200;
+
+/// How long a domain may be, in bytes (RFC 1035).
+const DOMAIN_BYTES_MAX: usize = 253;
+
+/// How long the value of a hook's variable may be, in bytes.
+const VARIABLE_BYTES_MAX: usize = 16 * 1024;
+
+/// A certificate with its key, as files in `FOLDER/current`.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertFiles {
+    /// Where: a listed folder that may hold secrets, or a folder below one.
+    pub folder: PathBuf,
+    /// The serial number of the leaf, in hex.
+    pub serial: String,
+    /// The private key, as PEM.
+    pub key: String,
+    /// The certificates, as PEM, the leaf first.
+    pub chain: String,
+    /// Who may read the files with the key, as `chmod` takes it.
+    pub mode: u32,
+    /// The user of the files; root where none is named.
+    pub owner: Option<String>,
+    /// The group of the files; root's where none is named.
+    pub group: Option<String>,
+    /// Whether a `current` that peerage did not write is moved aside.
+    pub adopt: bool,
+}
+
+impl CertFiles {
+    /// Checks the serial number, the mode and the size.
+    ///
+    /// # Errors
+    /// Which of them cannot be used.
+    pub fn check(&self) -> Result<(), String> {
+        if !is_made_of(&self.serial, SERIAL_DIGITS_MAX, |c| c.is_ascii_hexdigit()) {
+            return Err(format!("a serial number has 1 to {SERIAL_DIGITS_MAX} hex digits"));
+        }
+        if self.mode & !0o770 != 0 {
+            return Err(format!(
+                "a key cannot have the mode {:04o}: give it 0600, or 0640 with a group",
+                self.mode
+            ));
+        }
+        if self.key.len() + self.chain.len() > PEM_BYTES_MAX {
+            return Err(format!("the key and the chain are longer than {PEM_BYTES_MAX} bytes"));
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for CertFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "CertFiles({:?} in {:?})", self.serial, self.folder)
+    }
+}
+
+/// One value of a TXT record that a hook adds or removes.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DnsChange {
+    /// The name of the hook in `hands.toml`.
+    pub hook: String,
+    /// Whether the value is added; else it is removed.
+    pub is_added: bool,
+    /// The domain that is proved, without `*.`.
+    pub domain: String,
+    /// The name of the record after any alias, without the final dot.
+    pub fqdn: String,
+    /// The token of the challenge.
+    pub token: String,
+    /// The value, in base64url.
+    pub value: String,
+    /// The data of the plugin, which is secret.
+    pub environment: BTreeMap<String, String>,
+}
+
+impl DnsChange {
+    /// Checks that no argument of the hook means anything to a shell, and that the variables are bounded.
+    ///
+    /// # Errors
+    /// Which part cannot be used. The words quote no value of a variable.
+    pub fn check(&self) -> Result<(), String> {
+        let is_label = |label: &str| is_token(label) && !label.starts_with('-');
+        for name in [&self.domain, &self.fqdn] {
+            if name.len() > DOMAIN_BYTES_MAX || !name.split('.').all(is_label) {
+                return Err("a hook takes only domains of letters, digits and . _ -".to_owned());
+            }
+        }
+        if !is_token(&self.token) || !is_token(&self.value) {
+            return Err(no_base64url("the token and the value of a challenge"));
+        }
+        let is_unfit = |value: &String| value.len() > VARIABLE_BYTES_MAX || value.contains('\0');
+        if self.environment.values().any(is_unfit) {
+            return Err(format!(
+                "a value in the plugin's data has a zero byte, or is longer than {VARIABLE_BYTES_MAX} bytes"
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for DnsChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "DnsChange({:?} by {:?}, is_added: {})", self.fqdn, self.hook, self.is_added)
+    }
+}
+
+/// Checks the name and the text of a file in a webroot: it can neither lie elsewhere nor be a page or a script.
+///
+/// # Errors
+/// They are no token and no key authorization.
+pub fn check_webroot_file(token: &str, text: Option<&str>) -> Result<(), String> {
+    match is_token(token) && text.is_none_or(|text| text.splitn(2, '.').all(is_token)) {
+        true => Ok(()),
+        false => Err(no_base64url("the token of a challenge and both parts of its answer")),
+    }
+}
+
+fn no_base64url(what: &str) -> String {
+    format!("{what} must have 1 to {TOKEN_BYTES_MAX} letters, digits, - or _")
+}
+
+fn is_token(text: &str) -> bool {
+    is_made_of(text, TOKEN_BYTES_MAX, |c| c.is_ascii_alphanumeric() || "-_".contains(c))
+}
+
+fn is_made_of(text: &str, bytes_max: usize, is_allowed: fn(char) -> bool) -> bool {
+    (1..=bytes_max).contains(&text.len()) && text.chars().all(is_allowed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_part_of_a_request_is_a_path_or_means_anything_to_a_shell() {
+        let files = CertFiles { serial: "0a".into(), mode: 0o640, ..CertFiles::default() };
+        let change = DnsChange {
+            domain: "a.example".into(),
+            fqdn: "_acme-challenge.a.example".into(),
+            token: "t_0".into(),
+            value: "-v".into(),
+            ..DnsChange::default()
+        };
+        assert_eq!(files.check().and(change.check()), Ok(()));
+        assert_eq!(check_webroot_file("t", Some("t.k")), Ok(()));
+        for bad in ["", "..", "a/b", "a b", "a\n", "$(a)", "*.a", "<a>", &"a".repeat(300)] {
+            let outcomes = [
+                CertFiles { serial: bad.into(), ..files.clone() }.check(),
+                DnsChange { domain: bad.into(), ..change.clone() }.check(),
+                DnsChange { fqdn: bad.into(), ..change.clone() }.check(),
+                DnsChange { token: bad.into(), ..change.clone() }.check(),
+                DnsChange { value: bad.into(), ..change.clone() }.check(),
+                check_webroot_file(bad, None),
+                check_webroot_file("t", Some(bad)),
+            ];
+            assert!(outcomes.iter().all(Result::is_err), "{bad:?}: {outcomes:?}");
+        }
+        assert!(DnsChange { domain: "-f.example".into(), ..change }.check().is_err());
+        assert!(CertFiles { mode: 0o644, ..files }.check().is_err());
+    }
+}

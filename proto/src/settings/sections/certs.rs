@@ -1,0 +1,166 @@
+//! The certificates that nodes get, and the Data Center's own certificate authority.
+
+use super::super::form::{
+    CERT_FOLDER, CERT_NAME, CERTIFICATES, COMMAND, ENDPOINT, ID, LINE, MODE, SECRET, SUBTREE,
+};
+use super::{COMMENT, DISABLE, Kind, NODES, Rule, Section, help, of_type};
+
+pub(super) const CERTS: Section = Section {
+    name: "certs",
+    help: help("Certificates that nodes order, renew and deploy", "節點申請、更新並部署的憑證"),
+    id: Some(ID),
+    fields: &[
+        Rule::new(
+            "names",
+            Kind::List(&Kind::Text(CERT_NAME)),
+            "Its names; {node} is the node's name, {address} its addresses",
+            "名稱；{node} 代表節點名稱，{address} 代表其位址",
+        ),
+        Rule::new(
+            "shape",
+            Kind::Choice(&["node", "shared", "address"]),
+            "One for each node, one for all, or one for the addresses of each node",
+            "每個節點一張、共用一張，或依節點位址各一張",
+        )
+        .or("node"),
+        NODES,
+        Rule::new(
+            "key-type",
+            Kind::Choice(&["p256", "p384", "rsa2048", "rsa3072", "rsa4096"]),
+            "The type of its key",
+            "金鑰類型",
+        )
+        .or("p256"),
+        Rule::new(
+            "folder",
+            Kind::Text(CERT_FOLDER),
+            "The folder for its files; hands.toml must allow secrets there",
+            "存放檔案的資料夾；須經 hands.toml 允許存放機密",
+        ),
+        Rule::new(
+            "owner",
+            Kind::Text(LINE),
+            "The user of the files; root where it is missing",
+            "檔案擁有者；未設定時為 root",
+        ),
+        Rule::new(
+            "group",
+            Kind::Text(LINE),
+            "The group of the files; root where it is missing",
+            "檔案群組；未設定時為 root",
+        ),
+        Rule::new("mode", Kind::Text(MODE), "Who may read the key", "金鑰檔案的權限").or("0600"),
+        Rule::new(
+            "adopt",
+            Kind::Switch,
+            "Whether to replace files that peerage did not write",
+            "是否取代非 peerage 寫入的檔案",
+        )
+        .or("false"),
+        Rule::new(
+            "reload",
+            Kind::Text(COMMAND),
+            "The command that loads new files, by its name in hands.toml",
+            "載入新檔案的命令；hands.toml 中的名稱",
+        ),
+        Rule::new(
+            "check",
+            Kind::Text(ENDPOINT),
+            "The port that must serve it afterwards",
+            "部署後須提供此憑證的連接埠",
+        ),
+        Rule::new(
+            "web",
+            Kind::Switch,
+            "Whether the pages of its nodes use it",
+            "節點的網頁是否使用此憑證",
+        )
+        .or("false"),
+        Rule::new(
+            "takeover",
+            Kind::Whole(1, 86_400),
+            "After how many seconds another node goes on for one that is down",
+            "節點離線多少秒後由其他節點接手",
+        )
+        .or("120"),
+        Rule::new(
+            "retry",
+            Kind::Whole(1, 86_400),
+            "The wait after a failure, in seconds; it grows tenfold each time",
+            "失敗後等待的秒數；每次增為十倍",
+        )
+        .or("60"),
+        DISABLE,
+        COMMENT,
+    ],
+    types: &[
+        of_type("acme", "From an authority that speaks ACME", "由 ACME 憑證機構簽發", &[ACME]),
+        of_type(
+            "internal",
+            "From the Data Center's own authority",
+            "由資料中心的憑證機構簽發",
+            &[INTERNAL],
+        ),
+        of_type("manual", "Imported, and not renewed", "匯入且不自動更新", &[]),
+    ],
+};
+
+const ACME: &[Rule] = &[
+    Rule::new("account", Kind::Document("acme/accounts", &[]), "The account", "帳戶").required(),
+    Rule::new("plugin", Kind::Document("acme/plugins", &[]), "The plugin", "外掛").required(),
+    Rule::new(
+        "profile",
+        Kind::Text(LINE),
+        "The authority's profile, such as shortlived",
+        "憑證機構的設定檔，例如 shortlived",
+    ),
+];
+
+const INTERNAL: &[Rule] = &[Rule::new(
+    "lifetime",
+    Kind::Whole(10, 34_300_800),
+    "How long a certificate is valid, in seconds",
+    "憑證有效秒數",
+)
+.or("604800")];
+
+pub(super) const CA: Section = Section {
+    name: "ca",
+    help: help(
+        "The Data Center's own authority; `peerage ca` writes it",
+        "資料中心的憑證機構；由 `peerage ca` 寫入",
+    ),
+    id: None,
+    fields: &[
+        Rule::new("certificate", Kind::Text(CERTIFICATES), "The root", "根憑證").required(),
+        Rule::new("key", Kind::Text(SECRET), "Its key", "根憑證的金鑰").required().secret(),
+        Rule::new(
+            "next-certificate",
+            Kind::Text(CERTIFICATES),
+            "The new root, during a rotation",
+            "輪替期間的新根憑證",
+        ),
+        Rule::new("next-key", Kind::Text(SECRET), "The key of the new root", "新根憑證的金鑰")
+            .secret(),
+        Rule::new(
+            "cross-certificate",
+            Kind::Text(CERTIFICATES),
+            "The new root, signed by the old one",
+            "由舊根憑證簽署的新根憑證",
+        ),
+        Rule::new(
+            "permitted",
+            Kind::List(&Kind::Text(SUBTREE)),
+            "The domains and networks that the root may sign for",
+            "根憑證可簽署的網域與網路",
+        ),
+        Rule::new(
+            "next-permitted",
+            Kind::List(&Kind::Text(SUBTREE)),
+            "Those of the new root",
+            "新根憑證可簽署的網域與網路",
+        ),
+        COMMENT,
+    ],
+    types: &[],
+};
