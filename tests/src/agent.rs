@@ -435,7 +435,7 @@ impl Agent {
             .args(&self.args)
             .envs(self.envs.iter().map(|(name, value)| (name, value)));
         if let Some(hosts) = &self.hosts {
-            Namespace::show_hosts(&mut command, hosts);
+            Namespace::show(&mut command, hosts, Path::new("/etc/hosts"));
         }
         match &self.network {
             Some(network) => network.enter(&mut command),

@@ -17,12 +17,13 @@ use fantoccini::{Client, ClientBuilder, Locator};
 use hyper::Method;
 use hyper_util::client::legacy::connect::HttpConnector;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use url::{ParseError, Url};
 
 use crate::agent::die_with_parent;
 use crate::patience::{SOON, eventually};
-use crate::{Agent, binary, skipped};
+use crate::{Agent, Ran, binary, skipped};
 
 /// One browser at a time.
 static TURN: Mutex<()> = Mutex::new(());
@@ -70,6 +71,8 @@ pub struct Browser {
     driver: Child,
     /// The origin of the pages that it looks at, such as `https://127.0.0.1:4748`.
     origin: String,
+    /// Holds the roots that it trusts.
+    _home: Option<TempDir>,
     _turn: MutexGuard<'static, ()>,
 }
 
@@ -107,9 +110,42 @@ impl Browser {
     /// # Panics
     /// It does not start.
     pub fn start() -> Option<Self> {
+        Self::launch(None)
+    }
+
+    /// A browser that checks certificates, and trusts these roots (PEM) beside the public ones.
+    ///
+    /// # Panics
+    /// It does not start.
+    pub fn trusting(roots: &[&str]) -> Option<Self> {
+        let home = tempfile::tempdir().expect("a folder can be made");
+        let store = home.path().join(".pki/nssdb");
+        fs::create_dir_all(&store).expect("the folder can be written");
+        let certutil = || {
+            let mut command = Command::new("certutil");
+            command.args(["-d", &format!("sql:{}", store.display())]);
+            command
+        };
+        if certutil().args(["-N", "--empty-password"]).status().is_err() {
+            skipped("no certutil here (package libnss3-tools) to make a browser trust a root");
+            return None;
+        }
+        for (index, root) in roots.iter().enumerate() {
+            Ran::run(
+                certutil().args(["-A", "-a", "-t", "C,,", "-n", &format!("root-{index}")]),
+                root,
+            )
+            .exits(0);
+        }
+        Self::launch(Some(home))
+    }
+
+    /// Without a home of its own it takes any certificate.
+    fn launch(home: Option<TempDir>) -> Option<Self> {
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let mut driver = Command::new("chromedriver");
         driver.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null());
+        driver.envs(home.iter().map(|home| ("HOME", home.path())));
         die_with_parent(&mut driver);
         let Ok(mut driver) = driver.spawn() else {
             skipped(
@@ -142,7 +178,7 @@ impl Browser {
             arguments.push("--no-sandbox".to_owned());
         }
         let wishes = json!({
-            "acceptInsecureCerts": true,
+            "acceptInsecureCerts": home.is_none(),
             "goog:loggingPrefs": {"browser": "ALL"},
             "goog:chromeOptions": {"args": arguments},
         });
@@ -152,7 +188,7 @@ impl Browser {
             builder.capabilities(wishes).connect(&format!("http://127.0.0.1:{port}")).await
         };
         let client = runtime.block_on(connecting).expect("the browser starts");
-        Some(Self { runtime, client, driver, origin: String::new(), _turn: turn })
+        Some(Self { runtime, client, driver, origin: String::new(), _home: home, _turn: turn })
     }
 
     /// Opens a sign-in link of the agent's host, and signs in by it.
@@ -190,6 +226,12 @@ impl Browser {
     pub fn open(&self, path: &str) {
         self.goto(&format!("{}{path}", self.origin));
         self.is_content();
+    }
+
+    /// Opens the sign-in page of an agent, and returns the browser's warning, if there is one.
+    pub fn warning_at(&self, agent: &Agent) -> Option<String> {
+        let url = format!("https://localhost:{}/sign-in", agent.status()["web"]["port"]);
+        self.devtools("Page.navigate", json!({"url": url}))["errorText"].as_str().map(str::to_owned)
     }
 
     fn goto(&self, url: &str) {
@@ -306,7 +348,12 @@ impl Browser {
     /// There is none, or it cannot be clicked.
     #[track_caller]
     pub fn click(&self, css: &str) {
-        self.act(css, |element| async move { element.click().await });
+        self.act(css, |element| async move {
+            // WebDriver does not scroll to an element that lies under the bar at the bottom.
+            let script = "arguments[0].scrollIntoView({block: 'nearest'})";
+            self.client.execute(script, vec![json!(element)]).await?;
+            element.click().await
+        });
     }
 
     /// Types into an element, after what stands there.

@@ -4,10 +4,12 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
+use std::sync::Arc;
 
 use serde_json::Value;
 
 use crate::agent::die_with_parent;
+use crate::netlab::Namespace;
 use crate::patience::{SOON, until};
 use crate::{Agent, command};
 
@@ -16,14 +18,31 @@ use crate::{Agent, command};
 pub struct Hands {
     socket: PathBuf,
     list: PathBuf,
+    host: Option<Host>,
     child: Option<Child>,
+}
+
+/// A host of a lab, with one folder of its own. All other files are those of this machine.
+#[derive(Debug)]
+pub struct Host {
+    /// Its network.
+    pub network: Arc<Namespace>,
+    /// Where the test finds that folder.
+    pub folder: PathBuf,
+    /// Where the hands find it.
+    pub seen_as: PathBuf,
 }
 
 impl Hands {
     /// Starts it where an agent asks for it, with what it lists.
     pub fn beside(agent: &Agent, list: &str) -> Self {
+        Self::on(None, agent, list)
+    }
+
+    /// As [`Hands::beside`], on a host of a lab.
+    pub fn on(host: Option<Host>, agent: &Agent, list: &str) -> Self {
         let (socket, file) = (agent.file("hands.sock"), agent.file("hands.toml"));
-        let mut hands = Self { socket, list: file, child: None };
+        let mut hands = Self { socket, list: file, host, child: None };
         hands.list(list);
         hands.start();
         hands
@@ -45,6 +64,10 @@ impl Hands {
         let mut hands = command::peerage();
         hands.arg("hands").arg("--config").arg(&self.list).arg("--listen").arg(&self.socket);
         hands.stdin(Stdio::null());
+        if let Some(host) = &self.host {
+            host.network.enter(&mut hands);
+            Namespace::show(&mut hands, &host.folder, &host.seen_as);
+        }
         die_with_parent(&mut hands);
         self.child = Some(hands.spawn().expect("it starts"));
         until("it listens", SOON, || self.socket.exists(), |exists| *exists);

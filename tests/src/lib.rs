@@ -7,10 +7,12 @@
 //!
 //! [`netlab`] gives agents hosts of their own, on networks that can be cut.
 //! [`hosts`] does the same with whole hosts under systemd, on which the package is installed.
+//! [`acme`] puts a CA, name servers and web servers beside a fleet.
 //!
 //! Beside it stands [`sim`], which runs the rules alone, without agents, through thousands of
 //! worlds that go wrong.
 
+pub mod acme;
 pub mod agent;
 pub mod arguments;
 pub mod binary;

@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use peerage_tests::acme::Site;
 use peerage_tests::browser::{Look, pictures};
 use peerage_tests::patience::{LATER, SOON, until};
 use peerage_tests::{Agent, Browser, Fleet, skipped};
 use serde_json::json;
 
 /// The pages of a member. The first six are looked at in every way also where time is short.
-const PAGES: [(&str, &str); 28] = [
+const PAGES: [(&str, &str); 36] = [
     ("summary", "/"),
     ("nodes", "/nodes"),
     ("node", "/nodes/pve-2"),
@@ -34,6 +35,14 @@ const PAGES: [(&str, &str); 28] = [
     ("group", "/groups/ops"),
     ("role", "/roles/Operator"),
     ("end-grant", "/permissions/end/default:root"),
+    ("certs", "/certs"),
+    ("cert", "/certs/db"),
+    ("add-cert", "/edit-cert"),
+    ("revoke-cert", "/certs/db/revoke"),
+    ("acme-accounts", "/acme/accounts"),
+    ("acme-plugins", "/acme/plugins"),
+    ("add-plugin", "/acme/edit-plugin?type=rfc2136"),
+    ("ca", "/ca"),
     ("guide", "/guide"),
     ("guide-topic", "/guide/first-steps"),
     ("for-programs", "/api"),
@@ -121,6 +130,13 @@ fn furnished() -> Fleet {
 #[test]
 fn every_page_is_whole_in_every_look_and_hinders_nobody() {
     let fleet = furnished();
+    for words in [
+        "ca init",
+        "cert add db db.internal --ca internal shape=shared folder=/etc/ssl/db --no-wait",
+        "acme plugin add http standalone",
+    ] {
+        fleet[0].cli(&words.split(' ').collect::<Vec<_>>()).exits(0);
+    }
     let Some(browser) = Browser::before(&fleet[0]) else { return };
     let is_full = std::env::var_os("PEERAGE_FULL").is_some();
     if std::env::var_os("PEERAGE_AXE").is_none() {
@@ -400,4 +416,112 @@ fn who_may_change_one_document_alone_lands_where_it_is() {
     browser.click("button[name='seen']");
     browser.shows(".receipt", "is saved");
     assert_eq!(agent.fields("storages/nas1")["server"], "192.0.2.7");
+}
+
+#[test]
+fn a_browser_that_trusts_one_root_opens_all_nodes_also_during_a_rotation() {
+    let fleet = Fleet::found(3);
+    let newest_root_after = |args: &[&str]| {
+        let ca = fleet[0].cli(&[&["ca", "--json"], args].concat()).exits(0).json();
+        let pages = || fleet[0].cli(&["cert", "show", "pages", "--json"]).exits(0).json();
+        until("all nodes serve it", LATER, pages, |pages| pages["state"] == "valid");
+        let pem = ca["pem"].as_str().unwrap();
+        pem[pem.rfind("-----BEGIN").unwrap()..].to_owned()
+    };
+    // Each look takes a new browser, which has no connection or verdict from before.
+    let expect = |roots: &[&str], warning: Option<&str>| {
+        let Some(mut browser) = Browser::trusting(roots) else { return };
+        for agent in fleet.iter() {
+            assert_eq!(browser.warning_at(agent).as_deref(), warning, "{}", agent.name());
+            if warning.is_none() {
+                browser.sign_in(agent);
+            }
+        }
+    };
+    let refusal = Some("net::ERR_CERT_AUTHORITY_INVALID");
+
+    let old = newest_root_after(&["init"]);
+    expect(&[], refusal);
+    expect(&[&old], None);
+    let new = newest_root_after(&["rotate"]);
+    expect(&[&old], None);
+    expect(&[&new], None);
+    newest_root_after(&["rotate", "--finish"]);
+    expect(&[&old], refusal);
+    expect(&[&new], None);
+}
+
+#[test]
+fn a_ca_is_made_used_and_rotated_by_clicking() {
+    let fleet = Fleet::found(2);
+    let Some(browser) = Browser::before(&fleet[0]) else { return };
+    browser.open("/ca");
+    browser.type_into("#permit", "lab.example.org");
+    browser.click(".foot .btn.primary");
+    browser.shows(".kv", "lab.example.org");
+    browser.open("/edit-cert?type=internal");
+    browser.type_into("#name", "db");
+    browser.type_into("#field-names", "{node}.lab.example.org");
+    browser.click(".foot .btn.primary");
+    browser.shows(".plan", "2 of 2");
+    fleet[0].cli(&["cert", "show", "db"]).exits(3);
+    browser.click("button[value='seen']");
+    browser.shows("#served", "2 of 2 nodes");
+    browser.click("a[href='/edit-cert?name=db']");
+    browser.fill("#field-names", "db.lab.example.org");
+    browser.click(".foot .btn.primary");
+    browser.click("button[value='seen']");
+    browser.shows(".kv", "db.lab.example.org");
+
+    browser.open("/ca");
+    browser.click("button[value='rotate']");
+    browser.shows(".notice", "not finished");
+    let ca = || fleet[0].cli(&["ca", "show", "--json"]).exits(0).json();
+    until("no node is behind", LATER, ca, |ca| ca["behind"] == json!([]));
+    browser.click("a[href='/ca/finish']");
+    browser.click("button.danger");
+    browser.shows("button[value='rotate']", "");
+}
+
+#[test]
+fn an_account_is_registered_and_a_certificate_ordered_and_revoked_by_clicking() {
+    let Some(site) = Site::of(2) else { return };
+    let (agent, directory, roots) = (&site.fleet[0], site.directory(), &site.pebble.certificate);
+    site.lab.host(0).within(|| {
+        let Some(browser) = Browser::before(agent) else { return };
+        browser.open("/acme/accounts");
+        browser.type_into("#name", "by-page");
+        browser.type_into("#directory", &directory);
+        browser.click("#register summary");
+        browser.type_into("#ca", roots);
+        browser.click("#register .btn.primary");
+        browser.click("#terms input");
+        browser.click("#register .btn.primary");
+        browser.shows_within(LATER, "[data-key='by-page']", "Agreed by");
+        browser.picture("acme-registered-plain");
+        agent.set("acme/accounts/by-page", json!({"limits": "letsencrypt"}));
+
+        browser.open("/acme/plugins");
+        browser.type_into("[name='domain']", "shop.example.test\u{e007}");
+        browser.shows_within(LATER, ".notice", "usual proves shop.example.test");
+
+        browser.open("/edit-cert");
+        browser.type_into("#name", "shop");
+        browser.type_into("#field-names", "shop.example.test");
+        browser.click("#field-shape [value='shared']");
+        browser.click(".foot .btn.primary");
+        browser.shows("main", "New certificates of the domain example.test");
+        browser.picture("cert-plan-plain");
+        browser.click("button[value='seen']");
+        browser.shows_within(LATER, "#served", "2 of 2 nodes");
+        browser.shows("#findings", "pve-2");
+        browser.picture("cert-ordered-plain");
+
+        let revoked = browser.shows("#serial", "");
+        browser.click("a[href$='/revoke']");
+        browser.click("button.danger");
+        let is_new = |serial: &Option<String>| serial.as_ref().is_some_and(|new| *new != revoked);
+        until("another one replaces it", LATER, || browser.text("#serial"), is_new);
+        browser.is_content();
+    });
 }

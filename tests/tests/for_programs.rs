@@ -44,6 +44,8 @@ fn the_agent_answers_as_its_openapi_document_says() {
         .args(["--max-examples", "5", "--generation-deterministic", "--request-timeout", "30"])
         // A rule may refuse what has the right form. On the socket nobody signs in.
         .args(["--exclude-checks", "positive_data_acceptance,ignored_auth"])
+        // This one would register accounts at a real CA.
+        .args(["--exclude-operation-id", "AddAccount"])
         // After these the agent is no member any more, and the rest would only be refused.
         .args(["--exclude-operation-id", "Leave", "--exclude-operation-id", "ResetIdentity"]);
     let explored = explore.output().unwrap();

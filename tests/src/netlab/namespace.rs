@@ -68,21 +68,22 @@ impl Namespace {
         unsafe { command.pre_exec(move_in) };
     }
 
-    /// Shows a command, and nobody else, this file as `/etc/hosts`. What is written into the file later
+    /// Shows a command, and nobody else, this file or folder at another path. What is written later
     /// shows, too. Needs root.
     ///
     /// # Panics
-    /// When the path has a zero byte.
+    /// When a path has a zero byte.
     #[allow(unsafe_code)]
-    pub fn show_hosts(command: &mut Command, hosts: &Path) {
-        let hosts = CString::new(hosts.as_os_str().as_bytes()).expect("a path of a test");
+    pub fn show(command: &mut Command, path: &Path, seen_as: &Path) {
+        let [path, seen_as] = [path, seen_as]
+            .map(|path| CString::new(path.as_os_str().as_bytes()).expect("a path of a test"));
         let show = move || {
             // SAFETY: the command is a process of one thread here, just forked, which shares its
             // table of files with nobody.
             unsafe { unshare_unsafe(UnshareFlags::NEWNS) }?;
             let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
             mount_change(c"/", private)?;
-            Ok(mount_bind(hosts.as_c_str(), c"/etc/hosts")?)
+            Ok(mount_bind(path.as_c_str(), seen_as.as_c_str())?)
         };
         // SAFETY: between fork and exec only async-signal-safe functions may run; these are three
         // system calls with paths that were made before.

@@ -1,0 +1,53 @@
+//! pebble-challtestsrv, a name server that answers what a test tells it, in that order.
+
+use std::net::{IpAddr, Ipv4Addr, TcpStream};
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::daemon::{Daemon, folder_with};
+use super::http::Message;
+use crate::netlab::Namespace;
+
+const MANAGEMENT_PORT: u16 = 8055;
+
+/// The name server on port 53 of a host.
+#[derive(Debug)]
+pub struct MockDns {
+    _daemon: Daemon,
+    _folder: TempDir,
+    host: Arc<Namespace>,
+}
+
+impl MockDns {
+    /// Starts it. A name without A records has the address `default`.
+    pub(super) fn start(host: &Arc<Namespace>, default: IpAddr) -> Self {
+        let (mut command, folder) = (Daemon::command("pebble-challtestsrv"), folder_with(&[]));
+        command.args(["-dns01=:53", "-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="]);
+        command.arg(format!("-defaultIPv4={default}"));
+        let daemon = Daemon::start(command, host, folder.path(), MANAGEMENT_PORT);
+        Self { _daemon: daemon, _folder: folder, host: host.clone() }
+    }
+
+    /// Adds A and AAAA records to a name.
+    pub fn point(&self, name: &str, addresses: &[IpAddr]) {
+        for address in addresses {
+            let path = if address.is_ipv4() { "/add-a" } else { "/add-aaaa" };
+            self.post(path, &json!({"host": name, "addresses": [address]}));
+        }
+    }
+
+    /// Adds a CAA record that lets this CA issue for a name.
+    pub fn reserve(&self, name: &str, ca: &str) {
+        self.post("/add-caa", &json!({"host": name, "policies": [{"tag": "issue", "value": ca}]}));
+    }
+
+    fn post(&self, path: &str, body: &Value) {
+        let request = Message::request("POST", path, &body.to_string());
+        let stream =
+            self.host.within(|| TcpStream::connect((Ipv4Addr::LOCALHOST, MANAGEMENT_PORT)));
+        let reply = stream.and_then(|mut stream| request.ask(&mut stream)).expect("it answers");
+        assert_eq!(reply.status(), 200, "{reply:?}");
+    }
+}

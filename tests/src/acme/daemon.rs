@@ -1,0 +1,76 @@
+//! A server of another project, as a process on a host of a lab.
+
+use std::env;
+use std::fs::{self, File};
+use std::net::{Ipv4Addr, TcpStream};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+
+use rustix::process::Signal;
+
+use crate::agent::exit_of;
+use crate::netlab::Namespace;
+use crate::patience::{LATER, SOON};
+use crate::{eventually, process, skipped};
+
+/// A server that runs. It ends with this value, or with the thread that started it.
+#[derive(Debug)]
+pub(super) struct Daemon(Child);
+
+impl Daemon {
+    /// The command for a server. It is ended by SIGTERM, since nginx leaves its workers behind on SIGKILL.
+    pub(super) fn command(program: &str) -> Command {
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "TERM", program]);
+        command
+    }
+
+    /// Starts it in a folder, and waits until it listens on this TCP port.
+    pub(super) fn start(
+        mut command: Command,
+        host: &Arc<Namespace>,
+        folder: &Path,
+        port: u16,
+    ) -> Self {
+        let path = folder.join("log");
+        let log = File::create(&path).expect("a folder of the test can be written");
+        command.current_dir(folder).stdin(Stdio::null());
+        command.stdout(log.try_clone().expect("a file clones")).stderr(log);
+        host.enter(&mut command);
+        let daemon = Self(command.spawn().expect("the server starts"));
+        eventually(&format!("{command:?} listens"), LATER, || {
+            let stream = host.within(|| TcpStream::connect((Ipv4Addr::LOCALHOST, port)));
+            stream.map_err(|_| fs::read_to_string(&path))
+        });
+        daemon
+    }
+}
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        process::signal(self.0.id(), Signal::TERM);
+        if exit_of(&mut self.0, SOON).is_none() {
+            let _ = self.0.kill();
+            let _ = self.0.wait();
+        }
+    }
+}
+
+/// Whether these programs are in `PATH`. If one is not, the test is said to be skipped.
+pub fn are_installed(programs: &[&str]) -> bool {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let is_missing = |name: &&&str| !env::split_paths(&path).any(|dir| dir.join(name).exists());
+    let missing = programs.iter().find(is_missing);
+    missing.inspect(|name| skipped(&format!("no {name} here: install its package"))).is_none()
+}
+
+/// A temporary folder that holds these files.
+pub(super) fn folder_with(files: &[(&str, &str)]) -> tempfile::TempDir {
+    let folder = tempfile::Builder::new().prefix("peerage-test-").tempdir();
+    let folder = folder.expect("a temporary folder can be made");
+    for (name, text) in files {
+        fs::write(folder.path().join(name), text).expect("a folder of the test can be written");
+    }
+    folder
+}

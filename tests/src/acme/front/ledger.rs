@@ -1,0 +1,180 @@
+//! What Let's Encrypt does and pebble 2.4 does not: renewal information, profiles, and the reuse of orders.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use serde_json::{Value, json};
+use x509_parser::time::ASN1Time;
+
+use super::log::{Call, Logged, decoded};
+use crate::acme::http::Message;
+use crate::acme::tls::{Issued, serial_in_hex};
+
+const JSON: &str = "application/json";
+
+/// What the front adds to pebble.
+#[derive(Debug, Clone, Copy)]
+pub struct Manners {
+    /// Whether it tells when to renew, and knows `replaces` (RFC 9773).
+    pub has_ari: bool,
+    /// Whether a new order for the names of an open one returns that one.
+    pub reuses_orders: bool,
+    /// After how long a client is to ask for the window again.
+    pub window_retry_seconds: u64,
+}
+
+impl Default for Manners {
+    fn default() -> Self {
+        Self { has_ari: true, reuses_orders: true, window_retry_seconds: 6 * 3600 }
+    }
+}
+
+/// The orders and certificates that have passed the front.
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    pub(super) manners: Manners,
+    /// The window of the certificates that were issued before it, in milliseconds since 1970.
+    pub(super) window: Option<Range<u64>>,
+    orders: Vec<Order>,
+    /// The order that each known URL belongs to.
+    urls: BTreeMap<String, usize>,
+    /// By serial number.
+    certificates: BTreeMap<String, Issued>,
+}
+
+#[derive(Debug)]
+struct Order {
+    request: Logged,
+    url: String,
+    /// What pebble said of it last.
+    body: Value,
+}
+
+impl Ledger {
+    /// The names of the order that a URL belongs to.
+    pub(super) fn names_at(&self, url: &str) -> Option<String> {
+        Some(self.orders[*self.urls.get(url)?].request.names.clone())
+    }
+
+    /// The reply to a request that pebble is not to get.
+    pub(super) fn answer(&self, request: &Logged) -> Option<Message> {
+        match request.call {
+            Call::RenewalInfo if self.manners.has_ari => self.renewal_info(&request.url),
+            Call::NewOrder => self.refusal(&request.payload).or_else(|| self.reused(request)),
+            _ => None,
+        }
+    }
+
+    fn refusal(&self, wish: &Value) -> Option<Message> {
+        if wish["profile"].as_str().is_some_and(|name| profiles().get(name).is_none()) {
+            return Some(problem(
+                400,
+                "invalidProfile",
+                &format!("no profile {}", wish["profile"]),
+            ));
+        }
+        let replaces = wish["replaces"].as_str()?;
+        if !self.manners.has_ari || self.certificate(replaces).is_none() {
+            return Some(problem(400, "malformed", "`replaces` names no certificate of this CA"));
+        }
+        let mut live = self.orders.iter().filter(|order| order.body["status"] != "invalid");
+        live.any(|order| order.request.payload["replaces"] == replaces)
+            .then(|| problem(409, "alreadyReplaced", "another order replaces that certificate"))
+    }
+
+    fn reused(&self, request: &Logged) -> Option<Message> {
+        let order = self.orders.iter().find(|order| {
+            self.manners.reuses_orders
+                && matches!(order.body["status"].as_str(), Some("pending" | "ready"))
+                && order.request.names == request.names
+                && order.request.account == request.account
+                && order.request.payload["profile"] == request.payload["profile"]
+        })?;
+        Some(Message::reply(201, JSON, &order.body.to_string()).with("location", &order.url))
+    }
+
+    fn renewal_info(&self, url: &str) -> Option<Message> {
+        let Issued { from_ms, until_ms, .. } = self.certificate(url)?;
+        let at = |percent| from_ms + (until_ms - from_ms) * percent / 100;
+        // A certificate tells its beginning in whole seconds.
+        let chosen = self.window.clone().filter(|window| from_ms + 1000 <= window.start);
+        let Range { start, end } = chosen.unwrap_or(at(66)..at(68));
+        let body = json!({"suggestedWindow": {"start": rfc3339(start), "end": rfc3339(end)}});
+        let again = self.manners.window_retry_seconds.to_string();
+        Some(Message::reply(200, JSON, &body.to_string()).with("retry-after", &again))
+    }
+
+    /// The certificate whose identifier (RFC 9773, section 4.1) a text ends with.
+    fn certificate(&self, text: &str) -> Option<&Issued> {
+        self.certificates.get(&serial_in_hex(&decoded(&text.rsplit('.').next()?.into())))
+    }
+
+    /// Learns from a reply by which pebble agreed, and adds to it.
+    pub(super) fn amend(&mut self, request: &Logged, reply: &mut Message) {
+        let mut body = reply.json();
+        match (request.call, self.urls.get(&request.url).copied()) {
+            (Call::Directory, _) => {
+                body["meta"]["profiles"] = profiles();
+                body["meta"]["termsOfService"] = "https://pebble.test/terms".into();
+                body["meta"]["caaIdentities"] = json!(["pebble.test"]);
+                if self.manners.has_ari {
+                    body["renewalInfo"] = request.url.replace("/dir", "/renewal-info").into();
+                }
+            }
+            (Call::NewOrder, _) => {
+                let url = reply.header("location").unwrap_or_default().to_owned();
+                self.urls.insert(url.clone(), self.orders.len());
+                self.orders.push(Order { request: request.clone(), url, body: Value::Null });
+                self.amend_order(self.orders.len() - 1, &mut body);
+            }
+            (Call::Order | Call::Finalize, Some(order)) => self.amend_order(order, &mut body),
+            (Call::Authorization | Call::Challenge, Some(order)) => {
+                let challenges = body["challenges"].as_array().into_iter().flatten();
+                self.link(order, challenges.map(|challenge| &challenge["url"]));
+                if body["status"] == "invalid" {
+                    self.orders[order].body["status"] = "invalid".into();
+                }
+            }
+            (Call::Certificate, _) => {
+                let leaf = Issued::leaf_of(&reply.body);
+                self.certificates.insert(leaf.serial.clone(), leaf);
+            }
+            _ => {}
+        }
+        if body.is_object() {
+            reply.body = body.to_string();
+        }
+    }
+
+    fn amend_order(&mut self, order: usize, body: &mut Value) {
+        for field in ["profile", "replaces"] {
+            if let Some(value) = self.orders[order].request.payload.get(field) {
+                body[field] = value.clone();
+            }
+        }
+        let authorizations = body["authorizations"].as_array().into_iter().flatten();
+        self.link(order, authorizations.chain([&body["finalize"], &body["certificate"]]));
+        self.orders[order].body = body.clone();
+    }
+
+    fn link<'v>(&mut self, order: usize, urls: impl Iterator<Item = &'v Value>) {
+        self.urls.extend(urls.filter_map(Value::as_str).map(|url| (url.to_owned(), order)));
+    }
+}
+
+pub(super) fn problem(status: u16, kind: &str, detail: &str) -> Message {
+    let kind = format!("urn:ietf:params:acme:error:{kind}");
+    let body = json!({"type": kind, "detail": detail, "status": status});
+    Message::reply(status, "application/problem+json", &body.to_string())
+}
+
+/// The profiles are only checked and echoed: pebble issues the same for each.
+fn profiles() -> Value {
+    json!({"classic": "The usual one", "shortlived": "For a few days"})
+}
+
+fn rfc3339(ms: u64) -> String {
+    let time = ASN1Time::from_timestamp((ms / 1000).cast_signed()).expect("it is a time");
+    let (date, (hour, minute, second)) = (time.to_datetime().date(), time.to_datetime().to_hms());
+    format!("{date}T{hour:02}:{minute:02}:{second:02}.{:03}Z", ms % 1000)
+}

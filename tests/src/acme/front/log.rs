@@ -1,0 +1,110 @@
+//! What a request asks of the CA.
+
+use std::net::IpAddr;
+
+use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
+use serde_json::Value;
+use x509_parser::prelude::{FromDer, X509CertificationRequest};
+
+use crate::acme::http::Message;
+use crate::acme::now_ms;
+
+/// The resource that a request goes to (RFC 8555, section 7.1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the names are those of the RFC")]
+pub enum Call {
+    Directory,
+    Nonce,
+    NewAccount,
+    Account,
+    KeyChange,
+    NewOrder,
+    Order,
+    Authorization,
+    Challenge,
+    Finalize,
+    Certificate,
+    Revoke,
+    RenewalInfo,
+    Unknown,
+}
+
+impl Call {
+    fn at(path: &str) -> Self {
+        match path.split('/').nth(1).unwrap_or_default() {
+            "dir" => Self::Directory,
+            "nonce-plz" => Self::Nonce,
+            "sign-me-up" => Self::NewAccount,
+            "my-account" => Self::Account,
+            "rollover-account-key" => Self::KeyChange,
+            "order-plz" => Self::NewOrder,
+            "my-order" => Self::Order,
+            "authZ" => Self::Authorization,
+            "chalZ" => Self::Challenge,
+            "finalize-order" => Self::Finalize,
+            "certZ" => Self::Certificate,
+            "revoke-cert" => Self::Revoke,
+            "renewal-info" => Self::RenewalInfo,
+            _ => Self::Unknown,
+        }
+    }
+}
+
+/// A request that reached the front.
+#[derive(Debug, Clone)]
+pub struct Logged {
+    /// What it asks for.
+    pub call: Call,
+    /// Who sent it.
+    pub from: IpAddr,
+    /// When it came, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// Its signed payload; null where it has none.
+    pub payload: Value,
+    /// The names of the order that it belongs to, sorted and joined by commas.
+    pub names: String,
+    /// The status of its reply, also of one that was lost; 0 where there is none.
+    pub status: u16,
+    /// Whether pebble got it and agreed.
+    pub is_accepted: bool,
+    pub(super) url: String,
+    pub(super) account: Value,
+}
+
+impl Logged {
+    pub(super) fn of(request: &Message, from: IpAddr) -> Self {
+        let signed = request.json();
+        let part =
+            |name| serde_json::from_slice::<Value>(&decoded(&signed[name])).unwrap_or_default();
+        let payload = part("payload");
+        let identifiers = payload["identifiers"].as_array().into_iter().flatten();
+        let mut names: Vec<_> = identifiers.filter_map(|it| it["value"].as_str()).collect();
+        names.sort_unstable();
+        Self {
+            call: Call::at(request.path()),
+            from,
+            at_ms: now_ms(),
+            names: names.join(","),
+            payload,
+            status: 0,
+            is_accepted: false,
+            url: format!(
+                "https://{}{}",
+                request.header("host").unwrap_or_default(),
+                request.path()
+            ),
+            account: part("protected")["kid"].clone(),
+        }
+    }
+
+    /// The key in the CSR of a finalization, as in [`Issued::key`](crate::acme::Issued::key).
+    pub fn key(&self) -> String {
+        let der = decoded(&self.payload["csr"]);
+        let (_, csr) = X509CertificationRequest::from_der(&der).expect("it holds a CSR");
+        HEXLOWER.encode(csr.certification_request_info.subject_pki.raw)
+    }
+}
+
+pub(super) fn decoded(text: &Value) -> Vec<u8> {
+    BASE64URL_NOPAD.decode(text.as_str().unwrap_or_default().as_bytes()).unwrap_or_default()
+}

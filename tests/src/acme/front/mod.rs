@@ -1,0 +1,210 @@
+//! The CA of bad days: a TLS proxy before pebble that logs each request, and fails as a test tells it to.
+//!
+//! It passes `Host` on, so pebble's URLs and the signed ones name the front.
+
+mod ledger;
+mod log;
+mod trap;
+
+use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{io, thread};
+
+use rustix::net::{Shutdown, shutdown};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+
+pub use ledger::Manners;
+pub use log::{Call, Logged};
+pub use trap::{Mishap, Trap};
+
+use super::http::Message;
+use super::pebble::Pebble;
+use super::tls::Visit;
+use crate::netlab::Namespace;
+use ledger::{Ledger, problem};
+use trap::Rule;
+
+/// How many of the last requests a failed test shows.
+const SHOWN_MAX: usize = 30;
+
+/// The proxy, on port 443 of pebble's host.
+#[derive(Debug)]
+pub struct Front {
+    listener: Arc<TcpListener>,
+    proxy: Arc<Proxy>,
+}
+
+impl Front {
+    /// The words of [`Mishap::RateLimit`].
+    pub const RATE_LIMITED: &str = "too many new orders, see https://pebble.test/unpause?id=7";
+
+    pub(super) fn before(pebble: &Pebble, manners: Manners) -> Self {
+        let (host, certificate) = (pebble.host.clone(), pebble.certificate.clone());
+        let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).flatten().collect();
+        let key = PrivateKeyDer::from_pem_slice(pebble.key.as_bytes()).expect("it is a key");
+        let tls = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
+        let tls = Arc::new(tls.expect("the key is that of the certificate"));
+        let listener = host.within(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, 443)));
+        let listener = Arc::new(listener.expect("the host is the test's own"));
+        let proxy = Arc::new(Proxy { tls, host, certificate, state: Mutex::default() });
+        proxy.state().ledger.manners = manners;
+        let front = Self { listener: listener.clone(), proxy: proxy.clone() };
+        thread::spawn(move || {
+            while let Ok((stream, from)) = listener.accept() {
+                let proxy = proxy.clone();
+                thread::spawn(move || proxy.serve(stream, from.ip()));
+            }
+        });
+        front
+    }
+
+    /// Lets the next request of this call go wrong, if its [names](Logged::names) are these.
+    pub fn once(&self, call: Call, names: &str, mishap: Mishap) -> Trap {
+        self.lay(Rule::new(Some((call, names.to_owned())), mishap))
+    }
+
+    /// Lets all requests go wrong.
+    pub fn always(&self, mishap: Mishap) -> Trap {
+        self.lay(Rule::new(None, mishap))
+    }
+
+    fn lay(&self, rule: Arc<Rule>) -> Trap {
+        self.proxy.state().rules.push(rule.clone());
+        Trap(rule)
+    }
+
+    /// Suggests this window, in milliseconds since 1970, for all certificates that are issued before it.
+    pub fn suggest(&self, window: Range<u64>) {
+        self.proxy.state().ledger.window = Some(window);
+    }
+
+    /// All requests so far, the oldest first.
+    pub fn log(&self) -> Vec<Logged> {
+        self.proxy.state().log.clone()
+    }
+
+    /// The requests of one call.
+    pub fn all(&self, call: Call) -> Vec<Logged> {
+        self.proxy.state().log.iter().filter(|request| request.call == call).cloned().collect()
+    }
+
+    /// The requests of one call for these [names](Logged::names).
+    pub fn requests(&self, call: Call, names: &str) -> Vec<Logged> {
+        self.all(call).into_iter().filter(|request| request.names == names).collect()
+    }
+
+    /// How many of those pebble got and agreed to.
+    pub fn accepted(&self, call: Call, names: &str) -> usize {
+        self.requests(call, names).iter().filter(|request| request.is_accepted).count()
+    }
+}
+
+impl Drop for Front {
+    fn drop(&mut self) {
+        // This ends the thread that accepts.
+        let _ = shutdown(&self.listener, Shutdown::Both);
+        if thread::panicking() {
+            eprintln!("--- the last requests to the CA:");
+            for it in self.log().iter().rev().take(SHOWN_MAX).rev() {
+                eprintln!("{} {} {:?} {}: {}", it.at_ms, it.from, it.call, it.names, it.status);
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Proxy {
+    tls: Arc<ServerConfig>,
+    host: Arc<Namespace>,
+    certificate: String,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    ledger: Ledger,
+    rules: Vec<Arc<Rule>>,
+    log: Vec<Logged>,
+}
+
+impl Proxy {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn serve(&self, stream: TcpStream, from: IpAddr) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        let tls = ServerConnection::new(self.tls.clone()).map_err(io::Error::other)?;
+        let mut client = StreamOwned::new(tls, stream);
+        let mut pebble = Visit::to(&self.host, Pebble::PORT, "localhost", &self.certificate)?;
+        loop {
+            let request = Message::read(&mut client, true)?;
+            let (number, rule) = self.state().admit(Logged::of(&request, from));
+            let mishap = rule.as_ref().map(|rule| rule.mishap);
+            let survives = || rule.as_ref().is_none_or(|rule| rule.spring(from));
+            let is_early = matches!(mishap, Some(Mishap::DropRequest | Mishap::HoldRequest));
+            if is_early && !survives() {
+                return Ok(());
+            }
+            let mut reply = match mishap.and_then(refusal) {
+                Some(refusal) => refusal,
+                None => self.state().reply(number, &request, &mut pebble)?,
+            };
+            self.state().log[number].status = reply.status();
+            if !survives() {
+                return Ok(());
+            }
+            if request.is_head() {
+                reply.body.clear();
+            }
+            reply.write(&mut client)?;
+        }
+    }
+}
+
+impl State {
+    /// Logs a request. Returns its place in the log, and the rule that catches it.
+    fn admit(&mut self, mut request: Logged) -> (usize, Option<Arc<Rule>>) {
+        request.names = self.ledger.names_at(&request.url).unwrap_or(request.names);
+        let caught = self.rules.iter().position(|rule| rule.catches(&request));
+        let rule = caught.map(|at| match self.rules[at].only {
+            Some(_) => self.rules.remove(at),
+            None => self.rules[at].clone(),
+        });
+        self.log.push(request);
+        (self.log.len() - 1, rule)
+    }
+
+    /// Pebble is asked under the lock, so that of two equal orders the second one sees the first.
+    fn reply(
+        &mut self,
+        number: usize,
+        request: &Message,
+        pebble: &mut Visit,
+    ) -> io::Result<Message> {
+        let logged = &mut self.log[number];
+        if let Some(reply) = self.ledger.answer(logged) {
+            let fresh = pebble.ask(&Message::request("HEAD", "/nonce-plz", ""))?;
+            return Ok(reply.with("replay-nonce", fresh.header("replay-nonce").unwrap_or_default()));
+        }
+        let mut reply = pebble.ask(request)?;
+        logged.is_accepted = reply.status() < 300;
+        if logged.is_accepted {
+            self.ledger.amend(logged, &mut reply);
+        }
+        Ok(reply)
+    }
+}
+
+fn refusal(mishap: Mishap) -> Option<Message> {
+    let (reply, seconds) = match mishap {
+        Mishap::RateLimit(seconds) => (problem(429, "rateLimited", Front::RATE_LIMITED), seconds),
+        Mishap::Overload(seconds) => (problem(503, "serverInternal", "the CA is busy"), seconds),
+        Mishap::Html => return Some(Message::reply(502, "text/html", "<h1>Bad Gateway</h1>")),
+        _ => return None,
+    };
+    Some(reply.with("retry-after", &seconds.to_string()))
+}

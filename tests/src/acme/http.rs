@@ -1,0 +1,115 @@
+//! Whole messages of HTTP/1.1, which a proxy can look at and change.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+
+use serde_json::Value;
+
+/// The longest body, or chunk of one.
+const BODY_BYTES_MAX: usize = 4 << 20;
+
+/// A request or a reply.
+#[derive(Debug, Clone)]
+pub struct Message {
+    first_line: String,
+    /// By lower-case name, without those that tell the length.
+    headers: Vec<(String, String)>,
+    /// Its body.
+    pub body: String,
+}
+
+impl Message {
+    /// A request to `localhost`.
+    pub fn request(method: &str, path: &str, body: &str) -> Self {
+        Self::new(format!("{method} {path} HTTP/1.1"), body).with("host", "localhost")
+    }
+
+    pub(super) fn reply(status: u16, content_type: &str, body: &str) -> Self {
+        Self::new(format!("HTTP/1.1 {status} Reply"), body).with("content-type", content_type)
+    }
+
+    fn new(first_line: String, body: &str) -> Self {
+        Self { first_line, headers: Vec::new(), body: body.to_owned() }
+    }
+
+    /// Adds a header, whose name is in lower case.
+    #[must_use]
+    pub fn with(mut self, name: &str, value: &str) -> Self {
+        self.headers.push((name.to_owned(), value.to_owned()));
+        self
+    }
+
+    /// The first header of this lower-case name.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    /// The status of a reply.
+    pub fn status(&self) -> u16 {
+        self.path().parse().unwrap_or_default()
+    }
+
+    pub(super) fn path(&self) -> &str {
+        self.first_line.split(' ').nth(1).unwrap_or_default()
+    }
+
+    pub(super) fn json(&self) -> Value {
+        serde_json::from_str(&self.body).unwrap_or_default()
+    }
+
+    pub(super) fn is_head(&self) -> bool {
+        self.first_line.starts_with("HEAD ")
+    }
+
+    /// Sends this request, and reads its reply.
+    pub fn ask(&self, stream: &mut (impl Read + Write)) -> io::Result<Self> {
+        self.write(stream)?;
+        Self::read(stream, !self.is_head())
+    }
+
+    pub(super) fn write(&self, stream: &mut impl Write) -> io::Result<()> {
+        let Self { first_line, headers, body } = self;
+        let headers = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n"));
+        let (headers, length) = (String::from_iter(headers), body.len());
+        let text = format!("{first_line}\r\n{headers}content-length: {length}\r\n\r\n{body}");
+        stream.write_all(text.as_bytes())?;
+        stream.flush()
+    }
+
+    /// Reads one message. The other end must not have sent the next one yet.
+    pub(super) fn read(stream: &mut impl Read, has_body: bool) -> io::Result<Self> {
+        let stream = &mut BufReader::new(stream);
+        let mut message = Self::new(line(stream)?, "");
+        let (mut length, mut is_chunked, mut body) = (0, false, Vec::new());
+        while let Some((name, value)) = line(stream)?.split_once(':') {
+            match name.to_lowercase().as_str() {
+                "content-length" if has_body => length = size(value, 10)?,
+                "transfer-encoding" => is_chunked = has_body,
+                "content-length" => {}
+                name => message = message.with(name, value.trim()),
+            }
+        }
+        body.extend(bytes(stream, length)?);
+        while is_chunked {
+            let length = size(&line(stream)?, 16)?;
+            body.extend(bytes(stream, length)?);
+            line(stream)?;
+            is_chunked = length > 0;
+        }
+        message.body = String::from_utf8(body).map_err(io::Error::other)?;
+        Ok(message)
+    }
+}
+
+fn size(text: &str, radix: u32) -> io::Result<usize> {
+    let size = usize::from_str_radix(text.trim(), radix).ok();
+    size.filter(|size| *size <= BODY_BYTES_MAX).ok_or(io::ErrorKind::InvalidData.into())
+}
+
+fn bytes(stream: &mut impl Read, length: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; length];
+    stream.read_exact(&mut bytes).map(|()| bytes)
+}
+
+fn line(stream: &mut impl BufRead) -> io::Result<String> {
+    stream.lines().next().unwrap_or(Err(io::ErrorKind::UnexpectedEof.into()))
+}

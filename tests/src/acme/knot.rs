@@ -1,0 +1,120 @@
+//! Knot DNS, authoritative for `example.test`, with dynamic updates (RFC 2136).
+
+use std::net::{IpAddr, SocketAddr};
+use std::process::Command;
+use std::sync::Arc;
+
+use tempfile::TempDir;
+
+use super::daemon::{Daemon, folder_with};
+use crate::Ran;
+use crate::netlab::Namespace;
+use crate::patience::{SOON, until};
+
+const SECONDARY_PORT: u16 = 54;
+
+/// A name server that runs.
+#[derive(Debug)]
+pub struct Knot {
+    _daemon: Daemon,
+    folder: TempDir,
+    host: Arc<Namespace>,
+    /// Where it listens.
+    pub address: SocketAddr,
+}
+
+impl Knot {
+    /// The name of the TSIG key that may update the zone.
+    pub const KEY_NAME: &str = "acme";
+    /// That key, for HMAC-SHA256.
+    pub const KEY: &str = "YS1rZXktb2YtdGhlLXRlc3RzLWZvci1kbnMtdXBkYXRlcyEh";
+
+    pub(super) fn primary(host: &Arc<Namespace>, address: IpAddr) -> Self {
+        Self::start(host, (address, 53).into(), "acl: [keyed]")
+    }
+
+    /// Starts a secondary of this server. It is not notified, and lags until [`Knot::refresh`].
+    pub fn secondary(&self) -> Self {
+        Self::start(&self.host, (self.address.ip(), SECONDARY_PORT).into(), "master: primary")
+    }
+
+    fn start(host: &Arc<Namespace>, address: SocketAddr, role: &str) -> Self {
+        let (ip, port, name, key) = (address.ip(), address.port(), Self::KEY_NAME, Self::KEY);
+        let zone = format!("$TTL 1\n@ SOA ns admin 1 3600 3600 86400 1\n@ NS ns\nns A {ip}\n");
+        let folder = folder_with(&[("example.test.zone", &zone)]);
+        let path = folder.path().display();
+        let config = format!(
+            "server:
+  rundir: {path}
+  listen: 0.0.0.0@{port}
+  udp-workers: 1
+  tcp-workers: 1
+  background-workers: 1
+database:
+  storage: {path}
+key:
+  - id: {name}
+    algorithm: hmac-sha256
+    secret: {key}
+remote:
+  - id: primary
+    address: 127.0.0.1@53
+    key: {name}
+acl:
+  - id: keyed
+    key: {name}
+    action: [update, transfer]
+zone:
+  - domain: example.test
+    storage: {path}
+    zonefile-sync: -1
+    journal-content: none
+    {role}
+"
+        );
+        std::fs::write(folder.path().join("config"), config).expect("the folder is the test's");
+        let mut command = Daemon::command("knotd");
+        command.args(["-c", "config"]);
+        let daemon = Daemon::start(command, host, folder.path(), port);
+        let knot = Self { _daemon: daemon, folder, host: host.clone(), address };
+        until(
+            "the zone is loaded",
+            SOON,
+            || knot.records("example.test", "NS"),
+            |it| it.len() == 1,
+        );
+        knot
+    }
+
+    /// A function `update` for sh, which sends its arguments as one update: `update add NAME 1 TXT x`.
+    pub fn shell_function(&self) -> String {
+        let (ip, name, key) = (self.address.ip(), Self::KEY_NAME, Self::KEY);
+        format!(
+            "update() {{ printf 'server {ip}\\nzone example.test.\\nupdate %s\\nsend\\n' \"$*\" | \
+             knsupdate -y hmac-sha256:{name}:{key}; }}\n"
+        )
+    }
+
+    /// Adds a record, such as `TXT x`, to a name.
+    pub fn add(&self, name: &str, record: &str) {
+        self.run("sh", &["-c", &format!("{}update add {name}. 1 {record}", self.shell_function())]);
+    }
+
+    /// The values of the records of a name and a type.
+    pub fn records(&self, name: &str, kind: &str) -> Vec<String> {
+        let port = self.address.port().to_string();
+        let found = self.run("kdig", &["@127.0.0.1", "-p", &port, "+short", name, kind]);
+        found.split_whitespace().map(|value| value.trim_matches('"').to_owned()).collect()
+    }
+
+    /// Lets a secondary fetch the zone.
+    pub fn refresh(&self) {
+        self.run("knotc", &["-c", "config", "zone-retransfer"]);
+    }
+
+    fn run(&self, program: &str, args: &[&str]) -> String {
+        let mut command = Command::new(program);
+        self.host.enter(command.args(args).current_dir(self.folder.path()));
+        Ran::run(&mut command, "").exits(0).stdout
+    }
+}

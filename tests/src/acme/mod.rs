@@ -1,0 +1,34 @@
+//! A fleet beside a real CA, real name servers and real web servers, in network namespaces.
+//!
+//! A [`Site`] has one host for each node, and one more for pebble and DNS. Nodes reach pebble through the
+//! [`Front`], which adds what pebble 2.4 lacks and fails on request. All ports are the usual ones, since
+//! each site has its own network.
+
+mod challtestsrv;
+mod daemon;
+mod front;
+mod http;
+mod knot;
+mod nginx;
+mod pebble;
+mod site;
+mod standing;
+mod tls;
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+pub use challtestsrv::MockDns;
+pub use daemon::are_installed;
+pub use front::{Call, Front, Logged, Manners, Mishap, Trap};
+pub use http::Message;
+pub use knot::Knot;
+pub use nginx::Nginx;
+pub use pebble::{Pebble, Policy};
+pub use site::{Setup, Site};
+pub use standing::{serial, watch};
+pub use tls::{Issued, Visit};
+
+/// The time, in milliseconds since 1970.
+pub fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}

@@ -1,0 +1,56 @@
+//! nginx with one server, on a host of a lab.
+
+use std::fs;
+use std::sync::Arc;
+
+use tempfile::TempDir;
+
+use super::daemon::{Daemon, folder_with};
+use crate::netlab::Namespace;
+
+const CONFIG: &str = "daemon off;
+user root;
+pid nginx.pid;
+error_log stderr;
+events {}
+http {
+    access_log off;
+    client_body_temp_path temp;
+    fastcgi_temp_path temp;
+    proxy_temp_path temp;
+    scgi_temp_path temp;
+    uwsgi_temp_path temp;
+    server { include server.conf; }
+}
+";
+
+/// An nginx that runs.
+#[derive(Debug)]
+pub struct Nginx {
+    _daemon: Daemon,
+    folder: TempDir,
+}
+
+impl Nginx {
+    /// Starts it with these directives of its server, which must listen on this port.
+    pub fn start(host: &Arc<Namespace>, port: u16, server: &str) -> Self {
+        let folder = folder_with(&[("nginx.conf", CONFIG), ("server.conf", server)]);
+        let mut command = Daemon::command("nginx");
+        command.args(["-c", "nginx.conf", "-p"]).arg(folder.path());
+        Self { _daemon: Daemon::start(command, host, folder.path(), port), folder }
+    }
+
+    /// Writes other directives, which count from the next reload on.
+    pub fn configure(&self, server: &str) {
+        fs::write(self.folder.path().join("server.conf"), server)
+            .expect("the folder is the test's");
+    }
+
+    /// The entry of hands.toml for the command `nginx`, which reloads it.
+    pub fn reload_command(&self) -> String {
+        let folder = self.folder.path().display();
+        format!(
+            "[command.nginx]\nrun = ['nginx', '-c', 'nginx.conf', '-p', '{folder}', '-s', 'reload']\n"
+        )
+    }
+}

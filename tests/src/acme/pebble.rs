@@ -1,0 +1,118 @@
+//! pebble, the test CA of Let's Encrypt.
+
+use std::fs;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::daemon::{Daemon, folder_with};
+use super::http::Message;
+use super::tls::Visit;
+use crate::eventually;
+use crate::netlab::Namespace;
+use crate::patience::SOON;
+
+const MANAGEMENT_PORT: u16 = 15000;
+
+/// How pebble treats its clients.
+#[derive(Debug, Clone, Copy)]
+pub struct Policy {
+    /// How long its certificates are valid.
+    pub validity_seconds: u64,
+    /// How many good nonces it rejects.
+    pub rejected_nonces_percent: u8,
+    /// Whether an account must be bound by [`Pebble::EAB_KID`].
+    pub needs_eab: bool,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self { validity_seconds: 3600, rejected_nonces_percent: 0, needs_eab: false }
+    }
+}
+
+/// A pebble that runs. It asks the name server on port 53 of its host.
+#[derive(Debug)]
+pub struct Pebble {
+    daemon: Option<Daemon>,
+    folder: TempDir,
+    policy: Policy,
+    pub(super) host: Arc<Namespace>,
+    /// The self-signed certificate of its server, in PEM.
+    pub certificate: String,
+    pub(super) key: String,
+}
+
+impl Pebble {
+    /// The port of its directory.
+    pub const PORT: u16 = 14000;
+    /// The key id for external account binding.
+    pub const EAB_KID: &str = "customer-7";
+    /// The key for it.
+    pub const EAB_KEY: &str = "YS1rZXktb2YtdGhlLXRlc3RzLXRoYXQtYmluZHMtYWNjb3VudHMh";
+
+    pub(super) fn start(host: &Arc<Namespace>, address: IpAddr, policy: Policy) -> Self {
+        let made =
+            rcgen::generate_simple_self_signed(["localhost".to_owned(), address.to_string()]);
+        let made = made.expect("these are names");
+        let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+        let config = json!({"pebble": {
+            "listenAddress": format!(":{}", Self::PORT),
+            "managementListenAddress": format!(":{MANAGEMENT_PORT}"),
+            "certificate": "cert.pem",
+            "privateKey": "key.pem",
+            "httpPort": 80,
+            "tlsPort": 443,
+            "certificateValidityPeriod": policy.validity_seconds,
+            "externalAccountBindingRequired": policy.needs_eab,
+            "externalAccountMACKeys": {Self::EAB_KID: Self::EAB_KEY},
+        }});
+        let config = config.to_string();
+        let folder =
+            folder_with(&[("cert.pem", &certificate), ("key.pem", &key), ("config", &config)]);
+        let mut pebble =
+            Self { daemon: None, folder, policy, host: host.clone(), certificate, key };
+        pebble.restart();
+        pebble
+    }
+
+    /// Starts it anew. It forgets all accounts, and has another root.
+    pub fn restart(&mut self) {
+        self.daemon = None;
+        let mut command = Daemon::command("pebble");
+        command.args(["-config", "config", "-dnsserver", "127.0.0.1:53", "-strict"]);
+        command.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_AUTHZREUSE", "0")]);
+        command.env("PEBBLE_WFE_NONCEREJECT", self.policy.rejected_nonces_percent.to_string());
+        self.daemon = Some(Daemon::start(command, &self.host, self.folder.path(), Self::PORT));
+    }
+
+    /// The file that holds [`Pebble::certificate`].
+    pub fn certificate_file(&self) -> PathBuf {
+        self.folder.path().join("cert.pem")
+    }
+
+    /// The root of the certificates that it issues, in PEM.
+    pub fn root(&self) -> String {
+        self.management("/roots/0").body
+    }
+
+    /// What it says of a certificate: `Status`, and `Reason` if it is revoked.
+    pub fn status_of(&self, serial: &str) -> Value {
+        self.management(&format!("/cert-status-by-serial/{serial}")).json()
+    }
+
+    /// How many lines of its log hold all these words.
+    pub fn logged(&self, words: &[&str]) -> usize {
+        let log = fs::read_to_string(self.folder.path().join("log")).expect("it has a log");
+        log.lines().filter(|line| words.iter().all(|word| line.contains(word))).count()
+    }
+
+    fn management(&self, path: &str) -> Message {
+        eventually("pebble answers", SOON, || {
+            Visit::to(&self.host, MANAGEMENT_PORT, "localhost", &self.certificate)?.get(path)
+        })
+    }
+}

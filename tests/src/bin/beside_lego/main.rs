@@ -1,0 +1,68 @@
+//! peerage beside lego and certbot on the same pebble, and what certificates cost a fleet.
+//!
+//! `cargo run --profile dist -p peerage-tests --bin beside_lego -- [--rows order,mesh,idle,outage]
+//! [--runs 9]`. It needs root, and Debian's packages `pebble`, `lego` and `certbot`.
+
+mod costs;
+mod order;
+mod outage;
+
+use std::process::ExitCode;
+use std::thread;
+use std::time::Duration;
+
+use clap::Parser;
+use peerage_tests::arguments::at_least;
+use peerage_tests::figures::quantile;
+
+/// The groups of rows.
+const ROWS: [&str; 4] = ["order", "mesh", "idle", "outage"];
+
+/// Measures peerage beside lego and certbot.
+#[derive(Debug, Parser)]
+struct Plan {
+    /// The groups of rows
+    #[arg(long, value_delimiter = ',', default_values = ROWS, value_parser = ROWS)]
+    rows: Vec<String>,
+    /// How often an order and a renewal are measured
+    #[arg(long, default_value = "9", value_parser = at_least(1))]
+    runs: usize,
+    /// How many certificates the idle fleet holds
+    #[arg(long, default_value = "1000", value_parser = at_least(1))]
+    certificates: usize,
+    /// For how long an idle fleet is measured
+    #[arg(long, default_value = "60", value_parser = at_least(1))]
+    idle_seconds: usize,
+}
+
+fn main() -> ExitCode {
+    let plan = Plan::parse();
+    let idle = Duration::from_secs(plan.idle_seconds as u64);
+    println!("| | median (least to most) |\n|---|---:|");
+    for row in &plan.rows {
+        let measured = match row.as_str() {
+            "order" => order::times(plan.runs),
+            "mesh" => costs::mesh(plan.runs, idle),
+            "idle" => costs::idle(plan.certificates, idle),
+            _ => Some(outage::survived()),
+        };
+        let Some(measured) = measured else { return ExitCode::FAILURE };
+        for Row { name, unit, figures } in measured {
+            let [median, least, most] = [0.5, 0.0, 1.0].map(|share| quantile(&figures, share));
+            println!("| {name} | {median:.2} {unit} ({least:.2} to {most:.2}) |");
+        }
+    }
+    println!(
+        "\n{} runs; {} cores.",
+        plan.runs,
+        thread::available_parallelism().map_or(1, usize::from)
+    );
+    ExitCode::SUCCESS
+}
+
+/// What was measured of one thing.
+struct Row {
+    name: String,
+    unit: &'static str,
+    figures: Vec<f64>,
+}

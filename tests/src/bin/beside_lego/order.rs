@@ -1,0 +1,55 @@
+//! The time from the command to the files: one new name, http-01 on port 80, a P-256 key.
+//!
+//! All three ask pebble directly, with their defaults. So only peerage makes a pre-flight, and only its agent runs
+//! already. The first order of each does not count, since lego and certbot register with it.
+
+use std::process::Command;
+use std::time::Instant;
+
+use peerage_tests::Ran;
+use peerage_tests::acme::{Site, are_installed};
+
+use crate::Row;
+
+/// The command that orders from this directory for this name.
+type Client = fn(&Site, &str, &str) -> Command;
+
+const CLIENTS: [(&str, Client); 3] = [("peerage", peerage), ("lego", lego), ("certbot", certbot)];
+
+/// The clients take turns, since the speed of a shared machine changes from one minute to the next.
+pub(crate) fn times(runs: usize) -> Option<Vec<Row>> {
+    let site = are_installed(&["lego", "certbot"]).then(|| Site::of(3))??;
+    let directory = site.register_directly("direct");
+    let mut rows = CLIENTS.map(|(name, _)| Row {
+        name: format!("an order by {name}"),
+        unit: "s",
+        figures: Vec::new(),
+    });
+    for run in 0..=runs {
+        for ((name, client), row) in CLIENTS.iter().zip(&mut rows) {
+            let mut command = client(&site, &directory, &format!("{name}-{run}.example.test"));
+            let started = Instant::now();
+            Ran::run(&mut command, "").exits(0);
+            row.figures.extend((run > 0).then(|| started.elapsed().as_secs_f64()));
+        }
+    }
+    Some(rows.into())
+}
+
+fn peerage(site: &Site, _: &str, name: &str) -> Command {
+    let (id, folder) = (name.replace('.', "-"), format!("folder={}", site.folder(name).display()));
+    site.fleet[0].cli_command(&["cert", "add", &id, name, "nodes=pve-1", &folder, "--ca", "direct"])
+}
+
+fn lego(site: &Site, directory: &str, name: &str) -> Command {
+    let mut command = Command::new("lego");
+    command.args(["--server", directory, "--accept-tos", "--email", "ada@example.test", "--http"]);
+    command.args(["--domains", name, "--path"]).arg(site.file(0, "lego")).arg("run");
+    command.env("LEGO_CA_CERTIFICATES", site.pebble.certificate_file()).env("NO_PROXY", "*");
+    site.lab.host(0).enter(&mut command);
+    command
+}
+
+fn certbot(site: &Site, directory: &str, name: &str) -> Command {
+    site.certbot(directory, &site.file(0, "certbot"), name)
+}

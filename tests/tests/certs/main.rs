@@ -1,0 +1,40 @@
+//! Certificates from a real CA, proved through real name servers and served by real web servers.
+//!
+//! A site takes seconds to build, so a test may play several stories on one. `PEERAGE_FULL=1` runs the long
+//! stories at their full length.
+
+mod accounts;
+mod authority;
+mod bad_days;
+mod crashes;
+mod dns_01;
+mod http_01;
+mod pages;
+mod plugin_tests;
+mod renewals;
+mod serving;
+mod shapes;
+mod sharing;
+
+use peerage_tests::Agent;
+use serde_json::Value;
+
+fn is_full() -> bool {
+    std::env::var("PEERAGE_FULL").is_ok_and(|value| value == "1")
+}
+
+/// The DNS name that `Site::add` gives a certificate.
+fn host(name: &str) -> String {
+    format!("{name}.example.test")
+}
+
+/// The notice on certificates as JSON text; empty where there is none.
+fn notice(agent: &Agent) -> String {
+    let status = agent.status();
+    let notices = status["notices"].as_array().into_iter().flatten();
+    notices.filter(|notice| notice["kind"] == "certificates").map(Value::to_string).collect()
+}
+
+fn page_port(agent: &Agent) -> u16 {
+    serde_json::from_value(agent.status()["web"]["port"].clone()).unwrap()
+}

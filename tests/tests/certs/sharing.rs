@@ -1,0 +1,69 @@
+//! Only the named nodes have the key of a shared certificate.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use data_encoding::HEXLOWER;
+use peerage_tests::acme::{Call, Site, serial};
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject;
+use serde_json::json;
+
+use crate::host;
+
+/// Where the secret number of a P-256 key stands in PKCS #8.
+const SCALAR: std::ops::Range<usize> = 36..68;
+
+#[test]
+fn a_shared_key_is_on_the_named_nodes_only_and_is_replaced_when_one_is_dropped() {
+    let Some(site) = Site::of(3) else { return };
+    let agent = &site.fleet[0];
+    site.add("tls", json!({"nodes": ["pve-1", "pve-2"], "folder": site.folder("tls")}));
+    site.add("own", json!({"nodes": ["pve-2"], "shape": "node", "folder": site.folder("own")}));
+    let first = agent.valid("tls");
+    agent.valid("own");
+    assert_eq!(have_key(&site, "tls"), [true, true, false]);
+    assert_eq!(have_key(&site, "own"), [false, true, false]);
+
+    agent.set_cert("tls", json!({"nodes": ["pve-1", "pve-2", "pve-3"]}));
+    agent.cert_when("tls", "is on three nodes", |cert| cert.deployed == 3);
+    assert_eq!(site.deployed(2, "tls").serial, serial(&first));
+    assert_eq!(site.front.accepted(Call::NewOrder, &host("tls")), 1);
+
+    agent.set_cert("tls", json!({"nodes": ["pve-2", "pve-3"]}));
+    agent.renewed(&first);
+    assert_eq!(have_key(&site, "tls"), [false, true, true]);
+}
+
+/// Which nodes have the key that the second one deployed, in any file: journal, log, backup or export.
+fn have_key(site: &Site, folder: &str) -> [bool; 3] {
+    site.fleet.converged();
+    let file = site.file(1, folder).join("current/privkey.pem");
+    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    let pem = fs::read_to_string(file).unwrap();
+    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).unwrap();
+    let scalar = &key.secret_der()[SCALAR];
+    let hex = HEXLOWER.encode(scalar);
+    let forms = [scalar, hex.as_bytes(), &pem.lines().nth(2).unwrap().as_bytes()[..24]];
+    [0, 1, 2].map(|node| {
+        let agent = &site.fleet[node];
+        let (backup, export) = (agent.file("backup"), agent.file("export"));
+        agent.cli(&["backup", "--force", backup.to_str().unwrap()]).exits(0);
+        fs::write(&export, agent.cli(&["settings", "export"]).exits(0).stdout).unwrap();
+        let found = search(&agent.file(""), &forms);
+        let is_public =
+            |file: &PathBuf| [&backup, &export, &agent.file("agent.log")].contains(&file);
+        assert!(!found.iter().any(is_public), "{found:?}");
+        !found.is_empty()
+    })
+}
+
+fn search(path: &Path, forms: &[&[u8]]) -> Vec<PathBuf> {
+    if let Ok(entries) = fs::read_dir(path) {
+        return entries.flatten().flat_map(|entry| search(&entry.path(), forms)).collect();
+    }
+    let bytes = fs::read(path).unwrap_or_default();
+    let has = |form: &&[u8]| bytes.windows(form.len()).any(|part| part == *form);
+    Vec::from_iter(forms.iter().any(has).then(|| path.to_owned()))
+}
