@@ -89,6 +89,15 @@ impl<E> From<WriteFailure> for Untransacted<E> {
     }
 }
 
+/// What a member says with the changes that it pushes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Push {
+    /// The id of the floor on which it stands.
+    pub(super) floor: u64,
+    /// Whether it waits for a receipt.
+    pub(super) receipt: bool,
+}
+
 /// A request to the task.
 pub(super) enum Request {
     Transact {
@@ -104,8 +113,7 @@ pub(super) enum Request {
         /// Whether each of the changes is a proof by itself, which counts even if other changes of
         /// its commit are missing here.
         proof: bool,
-        /// The floor on which the sender of a push stands.
-        floor: Option<u64>,
+        push: Option<Push>,
         reply: oneshot::Sender<Result<bool, WriteFailure>>,
     },
     Agree {
@@ -277,18 +285,18 @@ impl ReplicaHandle {
         self.bring(changes, relay, false, None).await
     }
 
-    /// As [`ReplicaHandle::merge`], for changes that a member pushed that stands on the floor of this
-    /// id. None is taken where this node does not hold what that floor rests on.
+    /// As [`ReplicaHandle::merge`], for changes that a member pushed. None is taken where this node
+    /// does not hold what its floor rests on.
     ///
     /// # Errors
     /// [`WriteFailure`]; anti-entropy brings the changes again.
-    pub async fn merge_pushed(
+    pub(super) async fn merge_pushed(
         &self,
         changes: Vec<SignedChange>,
         relay: bool,
-        floor: u64,
+        push: Push,
     ) -> Result<bool, WriteFailure> {
-        self.bring(changes, relay, false, Some(floor)).await
+        self.bring(changes, relay, false, Some(push)).await
     }
 
     /// As [`ReplicaHandle::merge`], for changes that are each a proof by itself. The roster takes
@@ -309,10 +317,10 @@ impl ReplicaHandle {
         changes: Vec<SignedChange>,
         relay: bool,
         proof: bool,
-        floor: Option<u64>,
+        push: Option<Push>,
     ) -> Result<bool, WriteFailure> {
         let (reply, outcome) = oneshot::channel();
-        self.ask(Request::Merge { changes, relay, proof, floor, reply }).await?;
+        self.ask(Request::Merge { changes, relay, proof, push, reply }).await?;
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 

@@ -28,8 +28,8 @@ const ALLOWANCE: Allowance = Allowance { per_second: 5_000.0, burst: 200_000.0 }
 const CHUNK_MAX: usize = 256;
 
 /// So few changes are verified on this node's own thread: another thread would begin later than this
-/// one is done.
-const FEW: usize = 8;
+/// one is done, since the changes of one commit share a signature.
+const FEW: usize = 32;
 
 /// A peer that has used up more than this share of its allowance has all its changes looked up first.
 const SPARING: f64 = 0.1;
@@ -195,9 +195,9 @@ mod tests {
     #[tokio::test]
     async fn what_is_known_is_not_verified_again_and_another_change_of_that_number_is() {
         let here = serve(Clock::start());
-        let changes = written(20, 1);
+        let changes = written(FEW + 1, 1);
         let first = here.look_through(peer(3), bytes(&changes)).await.expect("they hold");
-        assert_eq!(first.new.len(), 20);
+        assert_eq!(first.new.len(), FEW + 1);
         assert!(here.merge(first.new, false).await.expect("the disk takes them"));
 
         // The last byte of a body is of the actor; with it altered no signature holds.
@@ -212,8 +212,8 @@ mod tests {
         let dots: Vec<Dot> = changes.iter().map(|change| change.dot).collect();
         assert_eq!(again.dots, dots, "its writer may wait for receipts");
 
-        let others = here.look_through(peer(3), bytes(&written(20, 2))).await;
-        assert_eq!(others.expect("they are signed").new.len(), 20);
+        let others = here.look_through(peer(3), bytes(&written(FEW + 1, 2))).await;
+        assert_eq!(others.expect("they are signed").new.len(), FEW + 1);
     }
 
     #[tokio::test]

@@ -6,6 +6,7 @@
 mod bringing;
 mod handle;
 mod intake;
+mod pacing;
 pub mod receipts;
 pub mod sync;
 mod task;

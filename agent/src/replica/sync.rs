@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::mesh::{FrameError, read_frame, write_frame};
+use crate::replica::handle::Push;
 use crate::replica::intake::Brought;
 use crate::replica::receipts::Receipts;
 use crate::replica::{ReplicaHandle, Views, WriteFailure};
@@ -168,11 +169,12 @@ pub async fn take_push<B: Outbox>(
                     owed.entry(node).or_default().push(*dot);
                 }
             }
-            if !replica.merge_pushed(new.clone(), relay, floor).await? {
+            let push = Push { floor, receipt };
+            if !replica.merge_pushed(new.clone(), relay, push).await? {
                 let rests = move |replica: &Replica| replica.stored_floor().rests_on(floor);
                 let kept = move |replica: &Replica| dots.iter().all(|dot| replica.keeps(dot));
                 let comes = soon(replica, rests).await
-                    && (replica.merge_pushed(new, relay, floor).await?
+                    && (replica.merge_pushed(new, relay, push).await?
                         || !owed.is_empty() && soon(replica, kept).await);
                 if !comes {
                     // A session brings what is missing, so no receipt is sent yet.

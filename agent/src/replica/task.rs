@@ -1,7 +1,7 @@
 //! The task that owns the replica: it hands what is asked to the [`Desk`], which decides, and carries
 //! out what the desk answers: commits first, and only then publishes, pushes, acknowledges and tells.
 //!
-//! The task waits for the disk and for nothing else: what it sends goes into queues that never block.
+//! The task waits for the disk, and briefly for more to commit, but never for a peer: what it sends goes into queues that never block.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -11,16 +11,17 @@ use peerage_proto::id::NodeId;
 use peerage_proto::replica::desk::{Accepted, Desk, GROUP_MAX, Next, Speech};
 use peerage_proto::replica::{Actor, Agreed, Commit, Replica, SignedChange, WriteError};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
 use crate::host::clock::Clock;
 use crate::replica::receipts::Receipts;
 
 use super::handle::{
-    Acknowledged, Decision, Deferred, Progress, ReplicaHandle, Request, WriteFailure,
+    Acknowledged, Decision, Deferred, Progress, Push, ReplicaHandle, Request, WriteFailure,
 };
 use super::intake::Intake;
+use super::pacing::Pacing;
 use super::views::Views;
 
 /// How many requests may wait for the replica before callers are held up.
@@ -58,8 +59,9 @@ pub struct ReplicaTask<D, O> {
     requests: mpsc::Receiver<Request>,
     views: watch::Sender<Views>,
     progress: watch::Sender<Progress>,
-    /// What watchers were told before the running commit ended. The views follow it afterwards.
+    /// What watchers were told before its commit ended. The views follow it afterwards.
     early: Vec<SignedChange>,
+    pacing: Pacing,
 }
 
 impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
@@ -86,18 +88,9 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             bringing: Arc::default(),
             intake: Arc::new(Intake::new(clock)),
         };
-        let desk = Desk::new(replica);
-        let task = Self {
-            desk,
-            disk,
-            outlet,
-            receipts,
-            clock,
-            requests,
-            views,
-            progress,
-            early: Vec::new(),
-        };
+        let (desk, (early, pacing)) = (Desk::new(replica), Default::default());
+        let task =
+            Self { desk, disk, outlet, receipts, clock, requests, views, progress, early, pacing };
         (task, handle)
     }
 
@@ -108,11 +101,14 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     pub async fn run(mut self) -> Result<(), Arc<str>> {
         let mut gathered = Vec::with_capacity(GROUP_MAX);
         while self.gather(&mut gathered).await {
-            while let Some(next) = self.next() {
+            while let Some(next) = self.next(&mut gathered).await {
                 let speech = match next {
                     Next::Speak(speech) => speech,
                     Next::Commit(commit) => match self.commit(&commit, &mut gathered).await {
-                        Ok(()) => self.desk.committed(),
+                        Ok(()) => {
+                            self.pacing.end(self.clock.now().mono);
+                            self.desk.committed()
+                        }
                         Err(cause) => {
                             self.fail(cause).await?;
                             continue;
@@ -141,7 +137,9 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
 
     /// What is to be done next. Changes that have waited too long by now for the rest of their
     /// commit are told without it.
-    fn next(&mut self) -> Option<Next<Deferred>> {
+    async fn next(&mut self, gathered: &mut Vec<Request>) -> Option<Next<Deferred>> {
+        self.linger(gathered).await;
+        self.pacing.begin(self.clock.now().mono);
         let overdue = self.desk.tell_overdue(self.clock.now());
         if let Some(change) = overdue.first() {
             let (changes, node) = (overdue.len(), change.dot.writer.node.short());
@@ -150,16 +148,33 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         self.desk.proceed()
     }
 
+    /// Tells watchers what need not wait for the disk, and decides on more requests while the commit may wait.
+    async fn linger(&mut self, gathered: &mut Vec<Request>) {
+        let since = self.clock.now().mono;
+        loop {
+            let early = self.desk.tell_early();
+            if !early.is_empty() {
+                self.outlet.tell(&early);
+                self.early.extend(early);
+            }
+            let until = self.pacing.until(since, self.desk.is_silent());
+            let (wait, room) = (until.saturating_sub(self.clock.now().mono), self.desk.room());
+            if wait.is_zero() || room == 0 {
+                return;
+            }
+            match timeout(wait, self.requests.recv_many(gathered, room)).await {
+                Ok(1..) => self.decide(gathered),
+                _ => return,
+            }
+        }
+    }
+
     /// Commits, and meanwhile decides on the requests that come in.
     async fn commit(
         &mut self,
         commit: &Commit,
         gathered: &mut Vec<Request>,
     ) -> Result<(), Arc<str>> {
-        self.early = self.desk.tell_early();
-        if !self.early.is_empty() {
-            self.outlet.tell(&self.early);
-        }
         let disk = self.disk.clone();
         let mut committing = std::pin::pin!(disk.commit(commit));
         loop {
@@ -185,6 +200,12 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     }
 
     fn decide_one(&mut self, request: Request) {
+        match request {
+            Request::Transact { .. }
+            | Request::Merge { push: Some(Push { receipt: false, .. }), .. } => {}
+            // A read hurries, too: what it shows should still be there after a stop.
+            _ => self.pacing.hurry(),
+        }
         let (desk, now) = (&mut self.desk, self.clock.now());
         match request {
             Request::Transact { decision, actor, receipt, reply } => {
@@ -195,11 +216,11 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                     }
                 }
             }
-            Request::Merge { changes, relay, proof, floor, reply } => {
+            Request::Merge { changes, relay, proof, push, reply } => {
                 let all = match proof {
                     true => desk.merge_proof(changes, relay, now),
                     false => {
-                        floor.is_none_or(|floor| desk.replica().floor().rests_on(floor))
+                        push.is_none_or(|push| desk.replica().floor().rests_on(push.floor))
                             && desk.merge(changes, relay, now)
                     }
                 };
@@ -250,7 +271,11 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     ) -> Result<Option<Acknowledged>, WriteError> {
         let replica = self.desk.replica();
         let decided = self.views.borrow().after(replica, replica.untold_records());
-        let Some(edits) = decision(replica, &decided) else { return Ok(None) };
+        let Some(edits) = decision(replica, &decided) else {
+            self.pacing.hurry();
+            return Ok(None);
+        };
+        self.pacing.write();
         let now = self.clock.now();
         let accepted = self.desk.write(edits, actor, rand::random(), receipt, now)?;
         let Accepted { written, asked } = accepted;

@@ -363,11 +363,11 @@ impl<R> Desk<R> {
         Some(Next::Commit(commit))
     }
 
-    /// The news of the commit that runs, where watchers need not wait for this disk: settings that were written
-    /// alone, and that other nodes have on their disks. If the commit fails, they are told once more when they come
-    /// again, and from then on nothing is told early.
+    /// The news of the commit that runs, or else of the next one, where watchers need not wait for this disk: settings
+    /// that were written alone, and that other nodes have on their disks. If the commit fails, they are told once more
+    /// when they come again, and from then on nothing is told early.
     pub fn tell_early(&mut self) -> Vec<SignedChange> {
-        let Some((_, group)) = &mut self.committing else { return Vec::new() };
+        let group = self.committing.as_mut().map_or(&mut self.gathering, |(_, group)| group);
         let is_plain =
             |change: &SignedChange| !change.path.is_reserved() && change.commit.is_none();
         let waits = self.has_failed
@@ -375,6 +375,12 @@ impl<R> Desk<R> {
             || group.writes
             || !group.outputs.notify.iter().all(is_plain);
         if waits { Vec::new() } else { mem::take(&mut group.outputs.notify) }
+    }
+
+    /// Whether the next commit has something for the disk, and nothing to send or to tell afterwards.
+    pub fn is_silent(&self) -> bool {
+        let Outputs { commit, send, notify, ended, .. } = &self.gathering.outputs;
+        !commit.is_empty() && [send, notify, ended].iter().all(|told| told.is_empty())
     }
 
     fn depart(&mut self, returning: Returning<R>) -> Next<R> {

@@ -1,0 +1,86 @@
+//! How long a commit waits for company.
+//!
+//! Each commit costs a sync here, and a packet and a signature check on every other node. So changes of others that
+//! nobody waits for ride on the next commit, and writers that came together last time are waited for, as journaling
+//! file systems do. A writer that was alone never waits.
+
+use std::time::Duration;
+
+/// How long changes of other nodes may stay off the disk. Their writers have them on theirs.
+const MERGES_WAIT: Duration = Duration::from_millis(10);
+
+/// How long a write waits for other writers: so many times as long as the last commit took, and at most.
+const WRITERS_WAIT_COMMITS: u32 = 3;
+const WRITERS_WAIT_MAX: Duration = Duration::from_millis(10);
+
+/// What is known of the next commit and of the last one. Times are on the monotonic clock.
+#[derive(Debug, Default)]
+pub(super) struct Pacing {
+    /// How many writes the next commit has.
+    writes: usize,
+    /// Whether anybody but a writer waits for it.
+    is_urgent: bool,
+    /// How many writes the running commit has, and when it began.
+    running: (usize, Duration),
+    /// How many writers are expected, and until when.
+    expected: (usize, Duration),
+}
+
+impl Pacing {
+    pub(super) fn write(&mut self) {
+        self.writes += 1;
+    }
+
+    pub(super) fn hurry(&mut self) {
+        self.is_urgent = true;
+    }
+
+    /// Until when the next commit waits, which could have begun `since` then.
+    pub(super) fn until(&self, since: Duration, is_silent: bool) -> Duration {
+        match self.writes {
+            _ if self.is_urgent => since,
+            0 if is_silent => since + MERGES_WAIT,
+            writes if (1..self.expected.0).contains(&writes) => self.expected.1,
+            _ => since,
+        }
+    }
+
+    pub(super) fn begin(&mut self, now: Duration) {
+        (self.running, self.is_urgent) = ((std::mem::take(&mut self.writes), now), false);
+    }
+
+    /// The commit is on disk. Its writers are expected back soon.
+    pub(super) fn end(&mut self, now: Duration) {
+        if let (writes @ 1.., begun) = self.running {
+            let wait = (now.saturating_sub(begun) * WRITERS_WAIT_COMMITS).min(WRITERS_WAIT_MAX);
+            self.expected = (writes + self.writes, now + wait);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn writers_wait_for_as_many_as_came_last_time_and_one_alone_does_not_wait() {
+        for (before, now, waits) in [(1, 1, 0), (3, 2, 3), (3, 3, 0)] {
+            let mut pacing = Pacing::default();
+            (0..before).for_each(|_| pacing.write());
+            pacing.begin(Duration::ZERO);
+            pacing.end(MS);
+            (0..now).for_each(|_| pacing.write());
+            assert_eq!(pacing.until(MS, false), MS + waits * MS, "{now} after {before}");
+        }
+    }
+
+    #[test]
+    fn changes_of_others_wait_unless_somebody_waits_for_them() {
+        let mut pacing = Pacing::default();
+        assert_eq!([true, false].map(|it| pacing.until(MS, it)), [MS + MERGES_WAIT, MS]);
+        pacing.hurry();
+        assert_eq!(pacing.until(MS, true), MS);
+    }
+}
