@@ -215,7 +215,7 @@ impl Mirror {
             known = Some(paths.clone());
         }
         let (paths, secrets, mut is_new) = (Vec::from_iter(paths), self.place.secrets, false);
-        for batch in paths.chunks(BATCH_MAX) {
+        for (nth, batch) in paths.chunks(BATCH_MAX).enumerate() {
             let (batch, roster) = (batch.to_vec(), membership.roster());
             let look = move |replica: &Replica| {
                 let look = |path: &Path| (path.clone(), Sheet::of(replica, path, &roster, secrets));
@@ -232,7 +232,8 @@ impl Mirror {
             };
             let outcomes = match self.with_folder(put).await {
                 Ok((outcomes, was_made)) => {
-                    is_new |= was_made;
+                    // A folder that is made at the start of a look at all documents lacks nothing.
+                    is_new |= was_made && (nth > 0 || !all);
                     outcomes
                 }
                 Err(why) => paths.into_iter().map(|path| (path, Err(why.clone()))).collect(),
@@ -240,7 +241,7 @@ impl Mirror {
             let mut standing = self.standing();
             outcomes.into_iter().for_each(|(path, outcome)| standing.take(path, outcome));
         }
-        if paths.is_empty() {
+        if paths.is_empty() && !all {
             // Nobody has looked yet whether the folder is still there.
             is_new |= self.with_folder(|_| Ok(())).await.map_or(true, |((), was_made)| was_made);
         }
@@ -252,9 +253,10 @@ impl Mirror {
             }
             // After the new files are there, so that no folder is opened for a moment that is to be closed.
             let swept = self.with_folder(move |folder| folder.sweep(&known)).await;
+            is_new |= matches!(swept, Ok((_, true)));
             self.standing().unswept = swept.err();
         }
-        Some(is_new && !all)
+        Some(is_new)
     }
 
     /// Does something with the folder where the agent's own thread does not wait for the disk. Answers also
