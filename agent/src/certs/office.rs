@@ -2,12 +2,15 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use peerage_proto::certs::{Case, Entry, Fleet, Slot};
 use peerage_proto::liveness::State;
 use peerage_proto::replica::{Actor, Field, Path, Replica};
+use peerage_proto::secrets::Unopened;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout_at};
 use tracing::info;
 
 use super::vault::Vault;
@@ -18,6 +21,10 @@ use crate::membership::Membership;
 use crate::node::Node;
 use crate::outside::Outside;
 use crate::replica::{Edits, Untransacted, Views};
+
+/// How long this node waits for the key of a secret. A member that is new, or that hears of the first secret, is given
+/// the key a moment later.
+const KEY_COMES_WITHIN: Duration = Duration::from_secs(10);
 
 /// Does the work on certificates for this node in one Data Center. Its errors are words for people.
 pub struct Office {
@@ -32,7 +39,7 @@ pub struct Office {
     pub(super) hands: Hands,
     /// Held while an account is registered or gets another key.
     pub(super) settling: Mutex<()>,
-    started: std::time::Duration,
+    started: Duration,
 }
 
 impl Office {
@@ -86,7 +93,7 @@ impl Office {
         }
     }
 
-    /// Opens the sealed text of a field.
+    /// Opens the sealed text of a field. It waits for the key where a present member has it.
     pub async fn secret(
         &self,
         path: &str,
@@ -94,13 +101,25 @@ impl Office {
         sealed: Option<&Value>,
     ) -> Result<String, String> {
         let place = Path::setting(path).ok().zip(Field::named(field).ok()).zip(sealed.cloned());
-        let ((at, name), sealed) = place.ok_or_else(|| format!("{path} has no {field} yet"))?;
-        let opened = self.membership.replica.read(move |replica| replica.open(&at, &name, &sealed));
-        match opened.await.map_err(|error| error.to_string())? {
-            Ok(Value::String(text)) => Ok(text),
-            _ => Err(format!(
-                "this node cannot open the {field} of {path}: `peerage settings get {path} --reveal` tells why"
-            )),
+        let place = place.ok_or_else(|| format!("{path} has no {field} yet"))?;
+        let (replica, deadline) = (&self.membership.replica, Instant::now() + KEY_COMES_WITHIN);
+        let mut views = replica.views();
+        loop {
+            views.mark_unchanged();
+            let ((at, name), sealed) = place.clone();
+            let opened = replica.read(move |replica| replica.open(&at, &name, &sealed)).await;
+            let may_come = match opened.map_err(|error| error.to_string())? {
+                Ok(Value::String(text)) => return Ok(text),
+                Err(Unopened::NoKey(holders)) => {
+                    self.fleet().present().any(|node| holders.contains(&node))
+                }
+                _ => false,
+            };
+            if !may_come || !matches!(timeout_at(deadline, views.changed()).await, Ok(Ok(()))) {
+                return Err(format!(
+                    "this node cannot open the {field} of {path}: `peerage settings get {path} --reveal` tells why"
+                ));
+            }
         }
     }
 
