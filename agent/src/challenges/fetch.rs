@@ -7,13 +7,10 @@ use std::net::{IpAddr, SocketAddr};
 use bytes::Bytes;
 use futures_util::future::select_ok;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
 use hyper::header::{ACCEPT, HOST, LOCATION, USER_AGENT};
 use hyper::{Request, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio_util::task::AbortOnDropHandle;
 
 use peerage_proto::address::bracketed;
 use peerage_proto::certs::Challenge;
@@ -21,7 +18,7 @@ use peerage_proto::certs::challenge::{WELL_KNOWN, key_authorization};
 
 use super::dns::Dns;
 use super::transport::lacks_route;
-use crate::outside::Outside;
+use crate::outside::{Http, Outside};
 
 const REDIRECTS_MAX: usize = 10;
 const BODY_BYTES_MAX: usize = 1024;
@@ -127,9 +124,8 @@ async fn get(
         .body(Full::<Bytes>::default())
         .map_err(|error| error.to_string())?;
     let silent = |error: hyper::Error| format!("the server gave no answer: {error}");
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(silent)?;
-    let _driving = AbortOnDropHandle::new(tokio::spawn(connection));
-    let (head, body) = sender.send_request(request).await.map_err(silent)?.into_parts();
+    let mut http = Http::over(stream).await.map_err(silent)?;
+    let (head, body) = http.send(request).await.map_err(silent)?.into_parts();
     match (head.status, head.headers.get(LOCATION).and_then(|value| value.to_str().ok())) {
         (StatusCode::OK, _) => {
             let body = Limited::new(body, BODY_BYTES_MAX).collect().await;

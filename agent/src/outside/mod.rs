@@ -22,6 +22,7 @@ use tokio_rustls::client::TlsStream;
 
 pub use mail::compose;
 pub use session::Session;
+pub use web::Http;
 
 /// How many names are looked up at once. Each holds a thread, and the mesh needs threads for its own names.
 const LOOKUPS_MAX: usize = 2;

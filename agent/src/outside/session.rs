@@ -3,17 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1::{self, SendRequest};
+use http_body_util::{BodyExt as _, Limited};
 use hyper::{Response, Uri};
-use hyper_util::rt::TokioIo;
 use peerage_proto::web_request::WebRequest;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use tokio_util::task::AbortOnDropHandle;
 
-use super::web::made;
+use super::web::{Http, made};
 use super::{Outside, tls};
 
 /// How long an answer may be, in bytes.
@@ -29,8 +26,7 @@ pub struct Session {
 
 struct Connection {
     server: (String, u16),
-    sender: SendRequest<Full<Bytes>>,
-    _driving: AbortOnDropHandle<hyper::Result<()>>,
+    http: Http,
 }
 
 impl Outside {
@@ -58,11 +54,10 @@ impl Session {
         let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
         let server = (host.to_owned(), url.port_u16().unwrap_or(443));
         let mut connection = match self.kept.take() {
-            Some(kept) if kept.server == server && !kept.sender.is_closed() => kept,
+            Some(kept) if kept.server == server && !kept.http.is_closed() => kept,
             _ => self.connect(server).await?,
         };
-        connection.sender.ready().await.map_err(silent)?;
-        let answer = connection.sender.send_request(made(request, &url)?).await;
+        let answer = connection.http.send(made(request, &url)?).await;
         let (head, body) = answer.map_err(silent)?.into_parts();
         let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(silent)?;
         self.kept = Some(connection);
@@ -77,8 +72,7 @@ impl Session {
             roots => tls::secure(stream, &server.0, roots).await,
         };
         let stream = stream.map_err(|error| format!("TLS with the server failed: {error}"))?;
-        let (sender, driver) = http1::handshake(TokioIo::new(stream)).await.map_err(silent)?;
-        Ok(Connection { server, sender, _driving: AbortOnDropHandle::new(tokio::spawn(driver)) })
+        Ok(Connection { server, http: Http::over(stream).await.map_err(silent)? })
     }
 }
 

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::GzEncoder;
 use http_body_util::Full;
-use hyper::client::conn::http1;
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONTENT_ENCODING, HOST, HeaderName, HeaderValue, USER_AGENT};
-use hyper::{Request, StatusCode, Uri};
+use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use peerage_proto::web_request::WebRequest;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -76,7 +77,40 @@ async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     request: Request<Full<Bytes>>,
 ) -> hyper::Result<StatusCode> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let _driving = AbortOnDropHandle::new(tokio::spawn(connection));
-    Ok(sender.send_request(request).await?.status())
+    Ok(Http::over(stream).await?.send(request).await?.status())
+}
+
+/// A connection that speaks HTTP/1.1. It ends when it is dropped, and the bodies of its answers with it.
+pub struct Http {
+    sender: SendRequest<Full<Bytes>>,
+    _driving: AbortOnDropHandle<hyper::Result<()>>,
+}
+
+impl Http {
+    /// Begins to speak over a stream.
+    ///
+    /// # Errors
+    /// The stream fails.
+    pub async fn over(
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    ) -> hyper::Result<Self> {
+        let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
+        Ok(Self { sender, _driving: AbortOnDropHandle::new(tokio::spawn(driver)) })
+    }
+
+    /// Sends a request, and returns when its answer begins.
+    ///
+    /// # Errors
+    /// The server hangs up, or does not speak HTTP.
+    pub async fn send(
+        &mut self,
+        request: Request<Full<Bytes>>,
+    ) -> hyper::Result<Response<Incoming>> {
+        self.sender.ready().await?;
+        self.sender.send_request(request).await
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
 }
