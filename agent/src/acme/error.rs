@@ -9,6 +9,9 @@ use serde::Deserialize;
 /// What the types of ACME's problems begin with.
 const PROBLEMS: &str = "urn:ietf:params:acme:error:";
 
+/// How long a CA is left alone that has had too many requests, and names no time.
+const PAUSE_USUAL: Duration = Duration::from_secs(60);
+
 /// Why a request to a CA failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AcmeError {
@@ -43,6 +46,13 @@ impl AcmeError {
             }
             _ => true,
         }
+    }
+
+    /// The pause that the CA asks for, also where it only says "too many requests".
+    pub fn pause(&self) -> Option<Duration> {
+        let is_too_many =
+            matches!(self, Self::Refused { status: StatusCode::TOO_MANY_REQUESTS, .. });
+        self.retry_after().filter(|_| self.is_passing()).or(is_too_many.then_some(PAUSE_USUAL))
     }
 
     /// For how long the CA wants to be left alone.

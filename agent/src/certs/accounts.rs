@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use peerage_proto::certs::{ACCOUNTS, Account, KeyType};
+use peerage_proto::certs::{ACCOUNTS, Account, Errand, KeyType};
 use peerage_proto::replica::{Actor, Edit, Field, Path};
 use peerage_proto::secrets::Sealer;
 use peerage_proto::settings::is_secret;
@@ -61,9 +61,37 @@ impl Office {
         Ok(client)
     }
 
-    /// Finishes the registration and the rollover of an account.
+    /// Finishes the registration and the rollover of an account, unless the CA has asked for a pause.
     pub async fn settle(&self, name: &str) -> Result<(), Unsettled> {
         let _turn = self.settling.lock().await;
+        if self.account(name)?.is_unsettled()
+            && let Some((_, words)) = self.fleet().pause_of(name, Errand::Account)
+        {
+            return Err(format!("the CA is left alone for now: {words}").into());
+        }
+        let settled = self.finish(name).await;
+        if let Err(error) = &settled {
+            self.heed(name, Errand::Account, error).await?;
+        }
+        settled
+    }
+
+    /// Tells all nodes of the pause that the CA asks for in this error.
+    pub(super) async fn heed(
+        &self,
+        name: &str,
+        errand: Errand,
+        error: &Unsettled,
+    ) -> Result<(), String> {
+        let Unsettled::Ca(error) = error else { return Ok(()) };
+        let Some(wait) = error.pause() else { return Ok(()) };
+        let (name, words) = (name.to_owned(), error.to_string());
+        self.commit(move |_, fleet| Some(vec![fleet.pausing(&name, errand, wait, &words)?]))
+            .await
+            .map(drop)
+    }
+
+    async fn finish(&self, name: &str) -> Result<(), Unsettled> {
         let account = self.account(name)?;
         if account.key.is_none() {
             self.amend(name, &account, [("key", Some(x509::generate(KeyType::P256)?))]).await?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use peerage_proto::certs::{
-    AUTHORITY, Case, Duty, Entry, Issued, Limit, Outcome, Revocation, Source, Window,
+    AUTHORITY, Case, Duty, Entry, Errand, Issued, Outcome, Revocation, Source, Window,
 };
 
 use super::x509::{self, Chain};
@@ -98,7 +98,7 @@ impl Office {
         let (key, material) = self.vault.keep(case, Pair { key, chain: pem }).await?;
         let issued = case.issued(leaf, key, case.source()?, self.now_ms());
         let replaces = case.record.serial().map(str::to_owned);
-        let taken = case.buckets().into_iter().filter(|(limit, _)| *limit != Limit::Orders);
+        let taken = case.buckets_of_issuance();
         let written = self.update(&case.slot, move |now| {
             let mut entries = vec![Entry::Order(None), Entry::Trouble(None)];
             if let Source::Acme { directory, .. } = &issued.source {
@@ -136,14 +136,25 @@ impl Office {
 
     /// Asks the CA when to renew, and answers with when to ask again. Without an answer the last window holds.
     pub(super) async fn ask_window(&self, case: &Case<'_>) -> Option<Duration> {
-        let leaf = &case.record.issued.as_ref()?.leaf;
-        let mut client = self.client(issuing_account(case)?).await.ok()?;
-        let told = client.window(leaf.renewal_id.as_ref()?).await.ok()?;
-        let Some((range, again)) = told else { return Some(WINDOW_MAX) };
+        let (leaf, account) = (&case.record.issued.as_ref()?.leaf, issuing_account(case)?);
+        let id = leaf.renewal_id.as_ref()?;
+        let least = WINDOW_MIN.min(Duration::from_millis(leaf.life_ms() / 100));
+        let paused = || Some(self.fleet().pause_of(account, Errand::Window)?.0);
+        if let Some(left) = paused() {
+            return Some(left);
+        }
+        let asking = async { Ok::<_, Unsettled>(self.client(account).await?.window(id).await?) };
+        let (range, again) = match asking.await {
+            Ok(Some(told)) => told,
+            Ok(None) => return Some(WINDOW_MAX),
+            Err(error) => {
+                self.heed(account, Errand::Window, &error).await.ok()?;
+                return paused().map(|left| left.max(least));
+            }
+        };
         let window =
             Window { serial: leaf.serial.clone(), from_ms: range.start, until_ms: range.end };
         self.write(&case.slot, vec![Entry::Window(window)]).await.ok()?;
-        let least = WINDOW_MIN.min(Duration::from_millis(leaf.life_ms() / 100));
         Some(again.unwrap_or(WINDOW_USUAL).clamp(least, WINDOW_MAX))
     }
 

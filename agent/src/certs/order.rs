@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use peerage_proto::certs::{
-    Case, Challenge, Duty, Entry, Fleet, Issuer, Limit, Order, Plugin, SelfCheck, Step,
+    Bucket, Case, Challenge, Duty, Entry, Fleet, Issuer, Limit, Order, Plugin, SelfCheck, Step,
 };
 use peerage_proto::time::HowLong;
 use tokio::time::sleep;
@@ -30,8 +30,8 @@ struct Attempt<'a> {
     directory: &'a str,
     order: Order,
     proof: Option<Proof>,
-    /// The names that the CA could not validate.
-    invalid: Vec<String>,
+    /// What a failure costs of the CA's limits: names that it could not validate, or a certificate that is of no use.
+    wasted: Vec<Bucket>,
 }
 
 impl Office {
@@ -53,7 +53,7 @@ impl Office {
             directory: &account.directory,
             order,
             proof: None,
-            invalid: Vec::new(),
+            wasted: Vec::new(),
         };
         let is_over = |fleet: &Fleet| {
             fleet
@@ -120,7 +120,7 @@ impl Attempt<'_> {
             return Err(self.explain(&mut client, &order).await?.into());
         }
         let chain = Chain::checked(&client.chain(&order).await?, key);
-        self.order.url = None;
+        (self.order.url, self.wasted) = (None, self.case.buckets_of_issuance());
         let chain = chain?;
         if let Some(name) = names.iter().find(|name| !chain.leaf.names.contains(name)) {
             return Err(format!("the CA left {name} out of the certificate").into());
@@ -223,7 +223,7 @@ impl Attempt<'_> {
             {
                 reasons
                     .push(format!("the CA could not validate {}: {problem}", authorization.name()));
-                self.invalid.push(authorization.host().to_owned());
+                self.wasted.push((Limit::Failures, authorization.host().to_owned()));
             }
         }
         Ok(match &order.error {
@@ -265,7 +265,7 @@ impl Attempt<'_> {
 
     /// Ends the attempt, and commits why it failed and when the next one is due.
     async fn fail(self, failure: &Unsettled) -> Result<(), String> {
-        let Self { office, case, mut order, invalid, directory, .. } = self;
+        let Self { office, case, mut order, wasted, directory, .. } = self;
         let (now_ms, number, directory) =
             (office.now_ms(), order.attempt.take(), directory.to_owned());
         let pause_ms = match failure {
@@ -282,7 +282,7 @@ impl Attempt<'_> {
         let again = rfc3339(trouble.retry_ms.max(pause_ms));
         let what = format!("was not issued, and is tried again at {again}: {}", trouble.words);
         let written = office.update(&case.slot, move |now| {
-            let spent = now.spent(&directory, invalid.into_iter().map(|it| (Limit::Failures, it)));
+            let spent = now.spent(&directory, wasted);
             let entries =
                 [Entry::Order(Some(order)), Entry::Trouble(Some(trouble)), Entry::Spent(spent)];
             is_at(now, number).then(|| entries.into())

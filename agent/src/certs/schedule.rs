@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_proto::api::certs::CertState;
-use peerage_proto::certs::{Case, Duty, Entry, Fleet, Holds, Permit, Reason, Slot, Source, digest};
+use peerage_proto::certs::{Case, Duty, Entry, Fleet, Holds, Permit, Slot, Source, digest};
 use peerage_proto::notice::{NoticeKind, State};
 use peerage_proto::replica::Edit;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -20,14 +20,6 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The longest time without a look, in milliseconds. Deadlines are by the wall clock, which may be set.
 const LOOK_EVERY_MS: u64 = 60_000;
-
-/// How long each deputy of a clerk waits for the one before it, in milliseconds, and how many deputies there are. A
-/// living clerk may run an older version, or have a full disk.
-const DEPUTY_WAITS_MS: u64 = 20_000;
-const DEPUTIES: usize = 2;
-
-/// How long the records of a node that is back may take to arrive, in milliseconds.
-const CATCHING_UP_MS: u64 = 5000;
 
 /// The loop that owns the jobs.
 pub(super) struct Schedule {
@@ -130,11 +122,8 @@ impl Schedule {
                 }
                 let since_ms = before.get(&turn.attempt).copied().unwrap_or(fleet.now_ms);
                 self.unpermitted.insert(turn.attempt, since_ms);
-                // After the deputies, each node permits its own orders.
-                let order = fleet.catalog.record(&turn.slot).order.as_ref();
-                let may = rank <= DEPUTIES || order.is_some_and(|order| order.holder == fleet.me);
-                let wait_ms = rank.min(DEPUTIES + 1) as u64 * DEPUTY_WAITS_MS;
-                if may && self.has_come(fleet, since_ms + wait_ms) {
+                let turn_ms = fleet.permitting_ms(rank, &turn.slot, since_ms);
+                if turn_ms.is_some_and(|at_ms| self.has_come(fleet, at_ms)) {
                     due.insert(turn.attempt);
                 }
             }
@@ -151,7 +140,8 @@ impl Schedule {
         let subject = || digest(&(format!("{duty:?}"), case.record.changed_ms, case.basis()));
         match duty {
             Duty::Rest(until_ms) => drop(self.has_come(fleet, until_ms)),
-            Duty::Enqueue | Duty::Sign if !self.has_caught_up(case) => {}
+            Duty::Enqueue | Duty::Sign
+                if !self.has_come(fleet, case.caught_up_ms(self.returned_ms)) => {}
             Duty::Order => self.offer(fleet, slot, Job::Order(slot.clone()), subject()),
             _ => self.offer(fleet, slot, Job::Duty(slot.clone()), subject()),
         }
@@ -162,14 +152,6 @@ impl Schedule {
         if !has_ended && issuing_account(case).is_some() && case.is_keeper() {
             self.offer(fleet, slot, Job::Window(slot.clone()), digest(&issued.leaf.serial));
         }
-    }
-
-    /// After a partition the other side is seen before its records arrive, and it may have renewed a shared
-    /// certificate. So a renewal that is not urgent waits for those records.
-    fn has_caught_up(&mut self, case: &Case) -> bool {
-        let can_wait = case.nodes.len() > 1 && case.need().0 == Reason::Age;
-        let Some(issued) = case.record.issued.as_ref().filter(|_| can_wait) else { return true };
-        self.has_come(case.fleet, (self.returned_ms + CATCHING_UP_MS).min(issued.leaf.at_ms(750)))
     }
 
     /// Gives the pages the certificates that are meant for them: valid ones first, and then those of a public CA.

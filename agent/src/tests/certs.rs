@@ -9,9 +9,9 @@ use std::time::Duration;
 use peerage_proto::api::Exit;
 use serde_json::{Value, json};
 
-use super::DEADLINE;
 use super::agent::Agent;
 use super::commands::TERMINAL;
+use super::{DEADLINE, until};
 
 #[tokio::test]
 async fn a_certificate_is_followed_to_all_nodes_renewed_on_one_and_removed() {
@@ -34,6 +34,45 @@ async fn a_certificate_is_followed_to_all_nodes_renewed_on_one_and_removed() {
     assert!(foreign.exit == Exit::Refused && foreign.err.contains("--permit"), "{foreign:?}");
     first.do_it("cert remove db").await;
     assert_eq!(first.run("cert show db").await.exit, Exit::NotFound);
+}
+
+/// A member heard of the CA a moment before it was given the key of the first secret. It called its certificate
+/// failing, and `cert add` on the other node exited with 1.
+#[tokio::test]
+async fn a_member_that_is_about_to_get_the_key_of_the_ca_reports_no_failure() {
+    let (first, second) = Agent::pair().await;
+    first.do_it("ca init").await;
+
+    let is_deployed = || {
+        let catalog = second.node.membership().unwrap().replica.views().borrow().certs.clone();
+        catalog.records.values().filter(|record| record.deployed.is_some()).count() == 2
+    };
+    until("both nodes have their certificates", is_deployed).await;
+
+    let events = second.do_it("events").await.out;
+    assert!(events.contains("was issued") && !events.contains("cannot open"), "{events}");
+}
+
+#[tokio::test]
+async fn the_page_offers_another_root_when_a_node_goes_during_a_rotation() {
+    let (first, second) = Agent::pair().await;
+    first.do_it("ca init").await;
+    first.do_it("cert add db db.internal --ca internal").await;
+    first.do_it("ca rotate").await;
+    let who = first.signed_in().await;
+    let offers = async || {
+        let page = first.page("/ca", &who).await.body;
+        ["value=\"rotate\"", "href=\"/ca/finish\""].map(|offer| page.contains(offer))
+    };
+    assert_eq!(offers().await, [false, true]);
+
+    second.stop().await;
+    first.do_it("remove pve-2 --force").await;
+
+    assert_eq!(offers().await, [true, false]);
+    assert!(first.do_it("ca show").await.err.contains("can still sign"));
+    first.do_it("ca rotate").await;
+    assert_eq!(offers().await, [false, true]);
 }
 
 #[tokio::test]

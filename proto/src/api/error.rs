@@ -45,7 +45,8 @@ pub enum ErrorCode {
     MethodNotAllowed,
     /// A rule forbids it: a name is taken, an invitation has expired, the node is standalone.
     Refused,
-    /// A rule forbids it unless the caller insists (`force`). The message says what would be lost.
+    /// A rule forbids it unless the caller insists (`force`) or agrees (`agree`). The message says what would be lost,
+    /// or what is to be agreed to.
     NeedsForce,
     /// The document changed since the caller looked (`If-Match`).
     Changed,

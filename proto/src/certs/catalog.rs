@@ -5,7 +5,8 @@ use std::sync::{Arc, LazyLock};
 
 use serde::de::DeserializeOwned;
 
-use super::{Account, Authority, DAY_MS, Plugin, Record, Shape, Slot, Spec};
+use super::pause::PAUSES;
+use super::{Account, Authority, DAY_MS, Pauses, Plugin, Record, Shape, Slot, Spec};
 use crate::id::NodeId;
 use crate::replica::{Document, Path, Replica};
 use crate::roster::Roster;
@@ -55,19 +56,21 @@ pub struct Catalog {
     pub ca: Option<Arc<Setting<Authority>>>,
     /// The records.
     pub records: BTreeMap<Arc<Slot>, Arc<Record>>,
+    /// The pauses that CAs have asked for, by the name of the account.
+    pub pauses: BTreeMap<Arc<str>, Arc<Pauses>>,
 }
 
 impl Catalog {
     /// Whether the catalog reads the document at this path.
     pub fn reads(path: &Path) -> bool {
         let is_below = |root: &&str| path.as_str().starts_with(root);
-        [ACCOUNTS, PLUGINS, CERTS, Path::CERT_RECORDS].iter().any(is_below)
+        [ACCOUNTS, PLUGINS, CERTS, Path::CERT_RECORDS, PAUSES].iter().any(is_below)
             || path.as_str() == AUTHORITY
     }
 
     /// Reads it out of a replica.
     pub fn of(replica: &Replica) -> Self {
-        let roots = [ACCOUNTS, PLUGINS, CERTS, AUTHORITY, Path::CERT_RECORDS].into_iter();
+        let roots = [ACCOUNTS, PLUGINS, CERTS, AUTHORITY, Path::CERT_RECORDS, PAUSES].into_iter();
         let paths = roots.flat_map(|root| replica.documents(root)).map(|(path, _)| path);
         Self::default().after(replica, paths)
     }
@@ -83,6 +86,11 @@ impl Catalog {
             follow(&mut catalog.specs, CERTS, path, document);
             if path.as_str() == AUTHORITY {
                 catalog.ca = document.and_then(|document| setting(path, document));
+            } else if let Some(account) = path.as_str().strip_prefix(PAUSES) {
+                match document.map(Pauses::read) {
+                    Some(pauses) => catalog.pauses.insert(account.into(), pauses.into()),
+                    None => catalog.pauses.remove(account),
+                };
             } else if let Some(slot) = Slot::at(path) {
                 match document.map(Record::read) {
                     Some(record) => catalog.records.insert(slot.into(), record.into()),

@@ -15,6 +15,9 @@ use crate::id::NodeId;
 /// For how long an order may make no step.
 const STALL_MS: u64 = 10 * MINUTE_MS;
 
+/// How long the records of a node that is back may take to arrive.
+const CATCHING_UP_MS: u64 = 5 * SECOND_MS;
+
 /// What a node has to do next for a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Duty {
@@ -236,6 +239,15 @@ impl<'f> Case<'f> {
         }
         let pause_ms = self.pause().map_or(0, |trouble| trouble.pause_ms);
         due_ms.max(pause_ms).max(self.trouble().map_or(0, |trouble| trouble.retry_ms))
+    }
+
+    /// From when on this node may begin a renewal, after a member came back at `returned_ms`. After a partition the
+    /// other side is seen before its records arrive, and it may have renewed a shared certificate. So a renewal that is
+    /// not urgent waits for those records.
+    pub fn caught_up_ms(&self, returned_ms: u64) -> u64 {
+        let can_wait = self.nodes.len() > 1 && self.need().0 == Reason::Age;
+        let issued = self.record.issued.as_ref().filter(|_| can_wait);
+        issued.map_or(0, |issued| (returned_ms + CATCHING_UP_MS).min(issued.leaf.at_ms(750)))
     }
 
     /// The latest failure, unless settings have changed since, or a person asked for another attempt.

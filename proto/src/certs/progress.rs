@@ -31,7 +31,11 @@ impl<'f> Case<'f> {
 
     /// The entry for a certificate that came at this time, and was ordered as this case says.
     pub fn issued(&self, leaf: Leaf, key: Key, source: Source, at_ms: u64) -> Issued {
-        Issued { leaf, ordered: digest(&self.names), key, source, at_ms, fulfils: self.asked_ms() }
+        let (window, before) = (self.record.window.as_ref(), self.record.issued.as_ref());
+        let hurried =
+            before.filter(|it| it.source == source).map_or(0, |it| it.hurried_next(window));
+        let (ordered, fulfils) = (digest(&self.names), self.asked_ms());
+        Issued { leaf, ordered, key, source, at_ms, fulfils, hurried }
     }
 
     /// The entry for an attempt that failed at this time. `pause_ms` is as in [`Trouble`].
@@ -88,6 +92,11 @@ impl<'f> Case<'f> {
             Limit::Set | Limit::Failures => true,
         });
         all
+    }
+
+    /// Those of its [buckets](Self::buckets) that the CA takes from when it signs, and not when it opens the order.
+    pub fn buckets_of_issuance(&self) -> Vec<Bucket> {
+        self.buckets().into_iter().filter(|(limit, _)| *limit != Limit::Orders).collect()
     }
 
     /// What the record has spent after it took from these buckets.

@@ -7,13 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::budget::Budget;
-use super::{Case, Fleet, HOUR_MS, Limit, MINUTE_MS, Record, Slot, Trouble};
+use super::pause::PAUSE_MAX_MS;
+use super::{Case, Fleet, Limit, MINUTE_MS, Record, SECOND_MS, Slot, Trouble};
 
 /// How many orders of one account are open at once.
 const OPEN_MAX: usize = 16;
 
-/// How long one answer of the CA pauses other certificates at most. It may be about one name alone.
-const PAUSE_MAX_MS: u64 = 3 * HOUR_MS;
+/// How many deputies a clerk has, and how long each waits for the node before it.
+const DEPUTIES: usize = 2;
+const DEPUTY_WAITS_MS: u64 = 20 * SECOND_MS;
 
 /// How long a rollover holds orders back. One that is stuck leaves the old key in force.
 const ROLLOVER_MAX_MS: u64 = 5 * MINUTE_MS;
@@ -134,19 +136,34 @@ impl Fleet {
 
     /// The pause that the CA has caused, and how many orders may be open. After a pause one order goes ahead alone.
     fn pause(&self, account: &str) -> (Option<Hold>, usize) {
-        let records = self.catalog.records.iter().filter(|(slot, _)| {
-            self.catalog.spec(&slot.name).is_ok_and(|spec| spec.account() == Some(account))
-        });
-        let pauses = records.clone().filter_map(|(_, record)| {
-            let trouble = self.pause_in(record, account)?;
-            Some((trouble.pause_ms.min(trouble.at_ms.saturating_add(PAUSE_MAX_MS)), trouble))
-        });
-        let Some((until_ms, trouble)) = pauses.max_by_key(|(until_ms, _)| *until_ms) else {
+        let Some((until_ms, words)) = self.pause_of_orders(account) else {
             return (None, OPEN_MAX);
         };
-        let mut issued = records.filter_map(|(_, record)| record.issued.as_ref());
+        let mut issued = self.records_of(account).filter_map(|record| record.issued.as_ref());
         let open_max = if issued.any(|issued| issued.at_ms > until_ms) { OPEN_MAX } else { 1 };
-        ((until_ms > self.now_ms).then(|| Hold::Paused(until_ms, trouble.words.clone())), open_max)
+        ((until_ms > self.now_ms).then(|| Hold::Paused(until_ms, words.to_owned())), open_max)
+    }
+
+    /// When the latest pause ends or has ended that an order of this account met, and the CA's words.
+    pub(super) fn pause_of_orders(&self, account: &str) -> Option<(u64, &str)> {
+        let troubles = self.records_of(account).filter_map(|it| self.pause_in(it, account));
+        troubles.map(|it| (it.pause_ms.min(it.at_ms + PAUSE_MAX_MS), it.words.as_str())).max()
+    }
+
+    fn records_of(&self, account: &str) -> impl Iterator<Item = &Record> {
+        self.catalog.records.iter().filter_map(move |(slot, record)| {
+            (self.catalog.spec(&slot.name).ok()?.account() == Some(account)).then_some(&**record)
+        })
+    }
+
+    /// From when on this node writes the permit of an order that could have had one since `since_ms`; `None` where it
+    /// leaves that to others. `rank` is its [rank](Self::rank) for the account. The clerk goes first, then its
+    /// deputies, and at last each node permits its own orders: a living clerk may run an older version, or have a full
+    /// disk.
+    pub fn permitting_ms(&self, rank: usize, slot: &Slot, since_ms: u64) -> Option<u64> {
+        let order = self.catalog.record(slot).order.as_ref();
+        let may = rank <= DEPUTIES || order.is_some_and(|order| order.holder == self.me);
+        may.then(|| since_ms + rank.min(DEPUTIES + 1) as u64 * DEPUTY_WAITS_MS)
     }
 }
 

@@ -225,6 +225,9 @@ pub struct Issued {
     pub at_ms: u64,
     /// The request for a renewal that it fulfils ([`Record::renew`]).
     pub fulfils: u64,
+    /// How many certificates in a row before it the CA wanted renewed in the first third of their lives.
+    #[serde(default)]
+    pub hurried: u32,
 }
 
 /// Where a certificate comes from.

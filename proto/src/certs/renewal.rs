@@ -27,8 +27,16 @@ impl Issued {
             None => (leaf.at_ms(usual - 10), leaf.at_ms(usual + 10)),
         };
         let moment = from + digest(&leaf.serial) % until.saturating_sub(from).max(1);
-        // A wrong window neither lets it expire nor causes orders without a pause.
-        moment.max(self.at_ms.saturating_add(leaf.life_ms() / 1000)).min(leaf.at_ms(900))
+        // A wrong window does not let it expire. And each time in a row that the CA hurries, it is kept four times as
+        // long, until it is renewed as if the CA said nothing.
+        let least = 4u64.saturating_pow(self.hurried).min(usual - 10);
+        moment.max(self.at_ms.saturating_add(leaf.life_ms() / 1000 * least)).min(leaf.at_ms(900))
+    }
+
+    /// What [`hurried`](Self::hurried) is for the next certificate, after this one had that window.
+    pub(super) fn hurried_next(&self, window: Option<&Window>) -> u32 {
+        let is_hurried = window.is_some_and(|window| window.from_ms < self.leaf.at_ms(333));
+        if is_hurried { self.hurried.saturating_add(1) } else { 0 }
     }
 }
 

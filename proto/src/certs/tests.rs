@@ -74,6 +74,73 @@ fn renewals_spread_over_the_window_and_a_wrong_window_does_no_harm() {
     assert!(by(u64::MAX, u64::MAX) < leaf.until_ms);
 }
 
+/// Such a CA once caused an order every two hours, for ever.
+#[test]
+fn a_ca_whose_window_is_always_past_gets_few_orders_and_is_believed_again_later() {
+    let mut world = World::of(1);
+    let slot = world.want("www", json!({"shape": "shared", "names": ["www.example.org"]}));
+    let mut hours_kept = |opens: u64| {
+        let Issued { leaf, at_ms, .. } = world.issue(&slot, 90 * DAY_MS);
+        let from_ms = leaf.at_ms(opens);
+        let window = Window { serial: leaf.serial, from_ms, until_ms: from_ms };
+        world.record(&slot, [Entry::Window(window)]);
+        world.now_ms = world.seen_by(1).case(&slot).unwrap().attempt_ms();
+        (world.now_ms - at_ms) / HOUR_MS
+    };
+    assert_eq!([0; 7].map(&mut hours_kept), [2, 8, 34, 138, 552, 1419, 1419]);
+    assert_eq!([667, 0].map(hours_kept), [1440, 2]);
+}
+
+#[test]
+fn the_pause_of_an_order_holds_questions_for_windows_and_that_of_an_errand_only_its_own_kind() {
+    let mut world = World::of(2);
+    let slot = world.want("www", json!({"shape": "shared", "names": ["www.example.org"]}));
+    let minutes = |world: &World| {
+        let fleet = world.seen_by(2);
+        let left = |errand| Some(fleet.pause_of("main", errand)?.0.as_secs() / 60);
+        [Errand::Account, Errand::Window].map(left)
+    };
+    let for_ever = world.seen_by(1).pausing("main", Errand::Window, Duration::MAX, "429");
+    world.write(for_ever.unwrap());
+    assert_eq!(minutes(&world), [None, Some(180)]);
+    world.enqueue(1, &slot);
+    assert_eq!(world.permit(), std::slice::from_ref(&slot));
+
+    world.now_ms += 3 * HOUR_MS;
+    assert_eq!(minutes(&world), [None, None]);
+    let at_ms = world.now_ms;
+    let trouble = world.seen_by(1).case(&slot).unwrap().failed("429", at_ms, at_ms + HOUR_MS);
+    world.record(&slot, [Entry::Trouble(Some(trouble))]);
+    assert_eq!(minutes(&world), [None, Some(60)]);
+}
+
+#[test]
+fn the_clerk_permits_first_then_its_deputies_and_at_last_the_node_that_orders() {
+    let mut world = World::of(2);
+    let slot = world.want("www", json!({"shape": "shared", "names": ["www.example.org"]}));
+    world.enqueue(1, &slot);
+    let seconds = |n| {
+        [0, 1, 2, 9].map(|rank| Some(world.seen_by(n).permitting_ms(rank, &slot, 0)? / SECOND_MS))
+    };
+    assert_eq!(seconds(1), [Some(0), Some(20), Some(40), Some(60)]);
+    assert_eq!(seconds(2), [Some(0), Some(20), Some(40), None]);
+}
+
+#[test]
+fn a_certificate_ends_soon_when_that_of_any_node_does() {
+    let mut world = World::of(2);
+    let all = world.want("own", json!({"names": ["{node}.example.org"]}));
+    world.issue(&all.of(Some(node(1))), 90 * DAY_MS);
+    world.issue(&all.of(Some(node(2))), 8 * DAY_MS);
+    let ends_soon = |world: &World| {
+        crate::api::certs::Cert::of(&world.seen_by(1), &Holds::new(), "own", Default::default())
+            .ends_soon
+    };
+    assert!(!ends_soon(&world));
+    world.now_ms += 6 * DAY_MS;
+    assert!(ends_soon(&world));
+}
+
 #[test]
 fn attempts_follow_after_one_ten_and_a_hundred_minutes_and_sooner_near_the_end() {
     let minutes = |left| [1, 2, 3, 4].map(|count| retry_delay_ms(60, count, left) / MINUTE_MS);

@@ -44,6 +44,33 @@ fn orders_pass_when_half_of_the_nonces_are_rejected_and_replies_are_lost() {
     assert!(site.front.log().iter().any(|request| request.status == 400));
 }
 
+/// Only orders once kept to the CA's pause: a registration was repeated after a second, and each certificate asked for
+/// its window.
+#[test]
+fn a_429_pauses_registrations_and_questions_for_windows_too() {
+    let Some(site) = Site::of(2) else { return };
+    let pause_after = |call| {
+        let requests = site.front.all(call);
+        let pair = requests.windows(2).find(|pair| pair[0].status == 429).unwrap();
+        pair[1].at_ms - pair[0].at_ms
+    };
+
+    let _trap = site.front.once(Call::NewAccount, "", Mishap::RateLimit(PAUSE_SECONDS));
+    site.register("second", &["--agree-tos"], "").exits(1).says(&[Front::RATE_LIMITED]);
+    watch("the nodes register it", LATER, || {
+        let account = site.fleet[1].client().get("acme/accounts/second").unwrap_or_default();
+        if account["state"] == "valid" { Ok(()) } else { Err(account) }
+    });
+    assert!(pause_after(Call::NewAccount) >= PAUSE_SECONDS * 1000);
+
+    let trap = site.front.once(Call::RenewalInfo, "", Mishap::RateLimit(PAUSE_SECONDS));
+    site.add("first", json!({"nodes": ["pve-1"]}));
+    trap.sprung();
+    site.add("other", json!({"nodes": ["pve-2"]}));
+    site.fleet[1].cert_when("other", "has a window", |cert| cert.instances[0].has_window);
+    assert!(pause_after(Call::RenewalInfo) >= PAUSE_SECONDS * 1000);
+}
+
 #[test]
 fn ten_nodes_keep_to_one_budget() {
     let Some(site) = Site::of(NODES) else { return };

@@ -5,6 +5,7 @@ use peerage_proto::api::certs::{
     AccountState, AcmeAccount, AddAccount, DeactivateAccount, Dropped, GetAccount, ListAccounts,
     RemoveAccount, RolloverAccount, UpdateAccount,
 };
+use peerage_proto::api::{ApiError, ErrorCode};
 use peerage_proto::certs::{ACCOUNTS, Account, DIRECTORIES, KeyType};
 use peerage_proto::replica::Replica;
 use serde_json::{Value, json};
@@ -55,7 +56,8 @@ impl Serve<AddAccount> for Agent {
             Client::open(session, &directory, AccountKey::read(&key).map_err(failed)?).await;
         let meta = client.map_err(|error| failed(format!("{directory}: {error}")))?.directory.meta;
         if let (Some(terms), false, None) = (&meta.terms_of_service, request.agree, &before.terms) {
-            return Err(refused(format!("the CA wants you to agree to its terms: {terms}"))
+            let message = format!("the CA wants you to agree to its terms: {terms}");
+            return Err(ApiError::new(ErrorCode::NeedsForce, message)
                 .hint("read them, and say --agree-tos"));
         }
         if meta.external_account_required && request.eab_kid.is_none() && before.eab_kid.is_none() {

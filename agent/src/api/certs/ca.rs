@@ -25,14 +25,15 @@ impl Serve<GetCa> for Agent {
     async fn serve(&self, _: &Caller, _: GetCa) -> Answer<Ca> {
         let fleet = self.office()?.fleet();
         let authority = authority(&fleet)?;
-        let exposed = self.exposed_roots().await?.into_iter().flat_map(|secret| secret.to);
-        let known_to: BTreeSet<_> = exposed.map(|node| fleet.roster.name_of(&node)).collect();
-        let roots =
-            x509::certificates(&authority.roots()).map_err(failed)?.into_iter().map(|der| {
-                let (root, fingerprint) =
-                    (x509::leaf(&der).map_err(failed)?, x509::fingerprint(&der));
-                Ok(CaRoot { name: root.issuer, fingerprint, until_ms: root.until_ms })
-            });
+        let secrets = self.exposed_roots().await?;
+        let gone = secrets.iter().flat_map(|secret| &secret.to);
+        let known_to: BTreeSet<_> = gone.map(|node| fleet.roster.name_of(node)).collect();
+        let roots = x509::certificates(&authority.roots()).map_err(failed)?;
+        let roots = roots.iter().zip(["key", "next-key"]).map(|(der, key)| {
+            let (root, fingerprint) = (x509::leaf(der).map_err(failed)?, x509::fingerprint(der));
+            let exposed = secrets.iter().any(|secret| secret.field.as_str() == key);
+            Ok(CaRoot { name: root.issuer, fingerprint, until_ms: root.until_ms, exposed })
+        });
         Ok(Ca {
             roots: roots.collect::<Answer<_>>()?,
             pem: authority.roots(),

@@ -131,11 +131,7 @@ async fn add(args: AddArgs, client: &Client, console: &mut Console) -> Outcome {
         ca: args.ca_file.map(|file| read_text(&file, FILE_BYTES_MAX)).transpose()?,
     };
     let account = match console.attend(ASKING, client.call(&request)).await {
-        Err(error)
-            if !request.agree
-                && error.code == ErrorCode::Refused
-                && error.message.contains("terms") =>
-        {
+        Err(error) if error.code == ErrorCode::NeedsForce => {
             if !console.can_ask() {
                 return Err(error.hint("read them, and agree with --agree-tos").into());
             }

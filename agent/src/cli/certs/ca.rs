@@ -72,8 +72,8 @@ pub(in crate::cli) async fn run(
         return console.line(printable(&ca.pem).trim_end());
     }
     console.table(&table(&ca))?;
-    console.say(match (ca.roots.len(), ca.known_to.is_empty()) {
-        (2.., _) => "give all clients the file of `peerage ca export`, then run `peerage ca rotate --finish`",
+    console.say(match (ca.awaits_finish(), ca.known_to.is_empty()) {
+        (true, _) => "give all clients the file of `peerage ca export`, then run `peerage ca rotate --finish`",
         (_, false) => "a node that is gone can still sign: run `peerage ca rotate`, and then --finish",
         _ if finishes => "take the old root out of all clients: its key can sign for them until then",
         _ => "`peerage ca export` prints the file that clients trust",

@@ -58,9 +58,7 @@ pub(super) async fn add(view: View, Form(typed): Form<Typed>) -> Response {
     let title = view.words().certs.add_account;
     match view.ask(request).await {
         Ok(_) => Redirect::to(ACCOUNTS).into_response(),
-        Err(error)
-            if !agree && error.code == ErrorCode::Refused && error.message.contains("terms") =>
-        {
+        Err(error) if error.code == ErrorCode::NeedsForce => {
             sheet(&view, title, None, &form(&view, &typed, Some(&error.message)))
         }
         Err(error) => sheet(&view, title, Some(&error), &form(&view, &typed, None)),

@@ -76,7 +76,7 @@ pub(super) async fn download(view: View) -> Response {
 
 /// What a person has to do about the CA, for a to-do list or a notice.
 pub(super) fn task(view: &View, ca: &Ca) -> Option<Markup> {
-    let (words, is_rotating) = (&view.words().certs, ca.roots.len() > 1);
+    let (words, is_rotating) = (&view.words().certs, ca.awaits_finish());
     let state = match ca.known_to.as_slice() {
         [] if is_rotating => words.rotating.to_owned(),
         [] => return None,
@@ -141,7 +141,7 @@ fn roots(view: &View, ca: &Ca) -> Markup {
 
 fn rotation(view: &View, ca: &Ca, typed: &Typed) -> Markup {
     let (words, may_not) = (&view.words().certs, view.may_not(modify("")));
-    let is_rotating = ca.roots.len() > 1;
+    let is_rotating = ca.awaits_finish();
     html! {
         form.panel.w5 method="post" action=(CA) {
             header { h2 { (words.rotation) } }

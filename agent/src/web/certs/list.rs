@@ -4,7 +4,7 @@ use axum::extract::Query;
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_proto::access::{Area, Resource, Verb};
-use peerage_proto::api::certs::{Cert, CertState, GetCa, ListCerts};
+use peerage_proto::api::certs::{Cert, GetCa, ListCerts};
 use peerage_proto::api::text::url_encoded;
 use serde::Deserialize;
 
@@ -24,9 +24,6 @@ const INBOX_ROWS: usize = 10;
 
 /// How much of its names a row shows.
 const NAMES_CHARS_MAX: usize = 80;
-
-/// From how many thousandths of its life on a certificate ends soon. Renewal is due well before.
-const SOON_THOUSANDTHS: u64 = 750;
 
 /// What the URL says.
 #[derive(Default, Deserialize)]
@@ -49,8 +46,7 @@ impl Inbox {
     pub(in crate::web) async fn of(view: &View, certs: &[Cert]) -> Self {
         let task = view.ask(GetCa {}).await.ok().and_then(|ca| ca::task(view, &ca));
         let (words, look_at) = (&view.words().certs, view.words().summary.look_at);
-        let now_ms = view.agent.now_ms();
-        let is_urgent = |cert: &&Cert| cert.state.needs_person() || ends_soon(cert, now_ms);
+        let is_urgent = |cert: &&Cert| cert.state.needs_person() || cert.ends_soon;
         let mut urgent: Vec<_> = certs.iter().filter(is_urgent).collect();
         urgent.sort_by_key(|cert| cert.state);
         let items = html! {
@@ -82,11 +78,6 @@ impl Inbox {
         };
         Self { count: urgent.len() + usize::from(task.is_some()), items }
     }
-}
-
-fn ends_soon(cert: &Cert, now_ms: u64) -> bool {
-    let mut leaves = cert.instances.iter().filter_map(|instance| instance.leaf.as_ref());
-    cert.state != CertState::Disabled && leaves.any(|leaf| leaf.at_ms(SOON_THOUSANDTHS) <= now_ms)
 }
 
 pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {

@@ -82,6 +82,13 @@ pub struct Ca {
     pub known_to: Vec<String>,
 }
 
+impl Ca {
+    /// Whether the next step is to finish a rotation. Otherwise it is to make a new root, if there is any.
+    pub fn awaits_finish(&self) -> bool {
+        self.roots.get(1).is_some_and(|new| !new.exposed)
+    }
+}
+
 /// A root certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CaRoot {
@@ -91,4 +98,7 @@ pub struct CaRoot {
     pub fingerprint: String,
     /// When it ends, in milliseconds since 1970.
     pub until_ms: u64,
+    /// Whether a node that is gone knows its key.
+    #[serde(default)]
+    pub exposed: bool,
 }

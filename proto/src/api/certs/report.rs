@@ -5,6 +5,9 @@ use crate::api::settings::Fields;
 use crate::certs::{Case, Catalog, Fleet, Hold, Holds, Issuer, Reason};
 use crate::id::NodeId;
 
+/// From how many thousandths of its life on a certificate ends soon.
+const SOON: u64 = 750;
+
 /// From how many thousandths of its life on a certificate that still waits needs a person.
 const OVERDUE: u64 = 800;
 
@@ -28,12 +31,15 @@ impl Cert {
             }
         };
         let deployments = || instances.iter().flat_map(|instance| &instance.deployments);
+        let leaves = || instances.iter().filter_map(|instance| instance.leaf.as_ref());
         Self {
             name: name.to_owned(),
             fields,
             state,
             why,
-            until_ms: instances.iter().filter_map(|it| Some(it.leaf.as_ref()?.until_ms)).min(),
+            until_ms: leaves().map(|leaf| leaf.until_ms).min(),
+            ends_soon: state != CertState::Disabled
+                && leaves().any(|leaf| leaf.at_ms(SOON) <= fleet.now_ms),
             nodes: deployments().count(),
             deployed: deployments().filter(|deployment| deployment.done).count(),
             instances,

@@ -21,6 +21,9 @@ pub struct Cert {
     pub why: Option<String>,
     /// When the first of its instances ends, in milliseconds since 1970.
     pub until_ms: Option<u64>,
+    /// Whether an instance has lived three quarters of its life. Its renewal is due well before.
+    #[serde(default)]
+    pub ends_soon: bool,
     /// How many nodes get it.
     pub nodes: usize,
     /// How many of them have deployed the certificate in force.

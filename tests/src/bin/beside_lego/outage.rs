@@ -34,7 +34,15 @@ pub(crate) fn survived() -> Vec<Row> {
 fn survived_ms(serial: u32, until_ms: u64) -> u64 {
     let leaf = Leaf { serial: format!("{serial:x}"), until_ms, ..Leaf::default() };
     let key = Key { id: String::new(), kind: None, nodes: BTreeSet::new() };
-    let issued = Issued { leaf, ordered: 0, key, source: Source::Imported, at_ms: 0, fulfils: 0 };
+    let issued = Issued {
+        leaf,
+        ordered: 0,
+        key,
+        source: Source::Imported,
+        at_ms: 0,
+        fulfils: 0,
+        hurried: 0,
+    };
     let first_ms = issued.renewal_ms(None);
     let retries = (1..).scan(first_ms, |at_ms, failures| {
         *at_ms += retry_delay_ms(RETRY_SECONDS, failures, Some(until_ms - *at_ms));
