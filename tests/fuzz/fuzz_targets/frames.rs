@@ -7,6 +7,7 @@
 use libfuzzer_sys::fuzz_target;
 use peerage_proto::access::CallHead;
 use peerage_proto::admission::exchange::{JoinerFrame, MemberFrame, UsesAnswer, UsesQuestion};
+use peerage_proto::certs::challenge::{Question, Reply};
 use peerage_proto::notify::Dispatch;
 use peerage_proto::replica::sync::{PushFrame, SyncFrame, verified};
 use peerage_proto::wire::{Answer, ClockReading, Detour, Hello, TwinWord};
@@ -22,7 +23,7 @@ macro_rules! reads_back {
 
 fuzz_target!(|data: &[u8]| {
     let Some((kind, bytes)) = data.split_first() else { return };
-    match kind % 11 {
+    match kind % 13 {
         0 => reads_back!(Hello, bytes),
         1 => reads_back!(Answer, bytes),
         2 => reads_back!(ClockReading, bytes),
@@ -37,6 +38,8 @@ fuzz_target!(|data: &[u8]| {
             }
         }
         9 => reads_back!(Dispatch, bytes),
+        10 => reads_back!(Question, bytes),
+        11 => drop(Reply::decode(bytes)),
         _ => {
             let _ = CallHead::decode(bytes);
             let _ = Detour::decode(bytes);
