@@ -177,15 +177,20 @@ fn v4(lab: &Lab, host: usize) -> IpAddr {
     lab.addresses(host)[0]
 }
 
-/// Waits until an agent has dialled a member at this address, and it is alive.
+/// Waits until an agent is connected with a member at this address, and the member is alive. A member under
+/// [`ONLY_ANSWERS`] is connected only once the agent has found it. The member's own dial gets through from then on, too,
+/// and may be the connection that stays.
 #[track_caller]
 fn reaches(agent: &Agent, name: &str, ip: IpAddr) {
     let at = json!(format!("{ip}:4747"));
     eventually(&format!("{} reaches {name} at {at}", agent.name()), LATER, || {
         let member = member(agent, name);
         let links = agent.client().get(&format!("links/{name}")).unwrap_or_default();
-        let is_there = links["address"] == at && links["dialled"] == json!(true);
-        if is_there && member["state"] == "alive" { Ok(()) } else { Err(json!([member, links])) }
+        if links["address"] == at && member["state"] == "alive" {
+            Ok(())
+        } else {
+            Err(json!([member, links]))
+        }
     });
 }
 
