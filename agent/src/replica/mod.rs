@@ -6,7 +6,6 @@
 mod bringing;
 mod handle;
 mod intake;
-mod pacing;
 pub mod receipts;
 pub mod sync;
 mod task;

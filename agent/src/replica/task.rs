@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_proto::id::NodeId;
-use peerage_proto::replica::desk::{Accepted, Desk, GROUP_MAX, Next, Speech};
+use peerage_proto::replica::desk::{Accepted, Desk, GROUP_MAX, Next, Pacing, Speech};
 use peerage_proto::replica::{Actor, Agreed, Commit, Replica, SignedChange, WriteError};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -21,7 +21,6 @@ use super::handle::{
     Acknowledged, Decision, Deferred, Progress, Push, ReplicaHandle, Request, WriteFailure,
 };
 use super::intake::Intake;
-use super::pacing::Pacing;
 use super::views::Views;
 
 /// How many requests may wait for the replica before callers are held up.

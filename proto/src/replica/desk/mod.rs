@@ -16,6 +16,7 @@
 //! [`Desk::proceed`], commits what that says, reports how the commit ended, and carries out the
 //! [`Speech`] that it gets. `R` is the owner's type of an answer to a caller.
 
+mod pacing;
 #[cfg(test)]
 mod tests;
 
@@ -30,6 +31,8 @@ use super::{
     Return, SignedChange, StoreOp, WriteError, Written,
 };
 use crate::time::Now;
+
+pub use pacing::Pacing;
 
 /// How many answers may wait for one commit before further callers must wait.
 pub const GROUP_MAX: usize = 512;

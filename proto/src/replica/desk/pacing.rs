@@ -15,7 +15,7 @@ const WRITERS_WAIT_MAX: Duration = Duration::from_millis(10);
 
 /// What is known of the next commit and of the last one. Times are on the monotonic clock.
 #[derive(Debug, Default)]
-pub(super) struct Pacing {
+pub struct Pacing {
     /// How many writes the next commit has.
     writes: usize,
     /// Whether anybody but a writer waits for it.
@@ -27,16 +27,18 @@ pub(super) struct Pacing {
 }
 
 impl Pacing {
-    pub(super) fn write(&mut self) {
+    /// A write of this node joins the next commit.
+    pub fn write(&mut self) {
         self.writes += 1;
     }
 
-    pub(super) fn hurry(&mut self) {
+    /// Somebody who is no writer waits for the next commit.
+    pub fn hurry(&mut self) {
         self.is_urgent = true;
     }
 
     /// Until when the next commit waits, which could have begun `since` then.
-    pub(super) fn until(&self, since: Duration, is_silent: bool) -> Duration {
+    pub fn until(&self, since: Duration, is_silent: bool) -> Duration {
         match self.writes {
             _ if self.is_urgent => since,
             0 if is_silent => since + MERGES_WAIT,
@@ -45,12 +47,13 @@ impl Pacing {
         }
     }
 
-    pub(super) fn begin(&mut self, now: Duration) {
+    /// The next commit begins.
+    pub fn begin(&mut self, now: Duration) {
         (self.running, self.is_urgent) = ((std::mem::take(&mut self.writes), now), false);
     }
 
     /// The commit is on disk. Its writers are expected back soon.
-    pub(super) fn end(&mut self, now: Duration) {
+    pub fn end(&mut self, now: Duration) {
         if let (writes @ 1.., begun) = self.running {
             let wait = (now.saturating_sub(begun) * WRITERS_WAIT_COMMITS).min(WRITERS_WAIT_MAX);
             self.expected = (writes + self.writes, now + wait);
