@@ -1,7 +1,9 @@
 //! What the node keeps in its store: its own values, each under a name, and the replica of one Data
 //! Center.
 
+use std::panic::resume_unwind;
 use std::sync::Arc;
+use std::thread;
 
 use peerage_proto::id::DataCenterId;
 use peerage_proto::identity::Keypair;
@@ -22,6 +24,10 @@ pub(super) const META_PAST: &str = "past";
 /// The name under which the store keeps who made this host this node again out of a backup, in words, until
 /// that was told.
 pub(super) const META_RESTORED: &str = "restored";
+
+/// From how many changes on a second thread reads half of them. It reads no more than half: each thread allocates
+/// from an arena of its own, and only the first thread can use the memory again that the image gives back.
+const SHARED_FROM: usize = 1024;
 
 /// The store as the disk of one replica.
 #[derive(Clone)]
@@ -73,17 +79,24 @@ impl Node {
 /// The replica that an image holds. A change that cannot be read is left out; the other members
 /// bring it back.
 pub(super) fn loaded(datacenter: DataCenterId, disk: StoreDisk, image: Image) -> Replica {
-    let changes = image.changes.into_iter().filter_map(|bytes| match SignedChange::trust(bytes) {
-        Ok(change) => Some(change),
-        Err(error) => {
-            error!(%error, "a stored change does not read");
-            None
-        }
-    });
     let now = disk.clock.now();
     let (seen, floor) = (Vector::from(image.seen), image.floor);
     let tallies = image.tallies.iter().filter_map(|bytes| Tally::decode(bytes).ok());
     let tallies: Vec<Tally> = tallies.collect();
-    Replica::load(datacenter, disk.key, disk.limits, changes, seen, floor, now)
+    let mut first = image.changes;
+    let is_shared = first.len() >= SHARED_FROM && !disk.clock.is_simulated();
+    let second = first.split_off(first.len() / if is_shared { 2 } else { 1 });
+    let helper = is_shared.then(|| thread::spawn(|| Vec::from_iter(read(second))));
+    let second =
+        helper.into_iter().flat_map(|it| it.join().unwrap_or_else(|why| resume_unwind(why)));
+    Replica::load(datacenter, disk.key, disk.limits, read(first).chain(second), seen, floor, now)
         .with_tallies(tallies)
+}
+
+fn read(changes: Vec<Arc<[u8]>>) -> impl Iterator<Item = SignedChange> {
+    changes.into_iter().filter_map(|bytes| {
+        SignedChange::trust(bytes)
+            .inspect_err(|error| error!(%error, "a stored change does not read"))
+            .ok()
+    })
 }

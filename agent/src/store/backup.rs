@@ -125,7 +125,7 @@ impl Backup {
             return Err(Unreadable::Format { path: path.to_owned(), found });
         }
         let bytes = metadata.len();
-        let replay = scan(&file, bytes, |value, _| value).map_err(failed)?.replay;
+        let replay = scan(&file, bytes, |value, _| value.into()).map_err(failed)?.replay;
         let (is_closed, owner) =
             (replay.contents.marked && replay.end == bytes, replay.contents.owner);
         let mut image = journal::image(replay.contents);

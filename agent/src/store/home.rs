@@ -24,7 +24,7 @@ use super::about::{self, About, Found};
 use super::journal::{self, Journal};
 use super::key::{self, KeyFile, NewKey};
 use super::whose::{self, Trace};
-use super::{Backup, Disk as _, Folder, Image, Store, StoreError, archive, backup, files};
+use super::{Backup, Folder, Image, Store, StoreError, archive, backup, files};
 
 /// A data folder whose parts belong together.
 #[derive(Debug)]
@@ -79,8 +79,8 @@ impl Home {
             return Err(no_journal(&path, &key, &about));
         }
         let journal = Journal::open(folder);
-        let mut journal = journal.map_err(|e| e.of(whose::words(None, id_of(&key), &about)))?;
-        let image = journal.load()?;
+        let (mut journal, image) =
+            journal.map_err(|e| e.of(whose::words(None, id_of(&key), &about)))?;
         if journal.owner().is_none()
             && let Some(node) = vouched(&image, &key, &about)
         {
@@ -136,8 +136,7 @@ impl Home {
         let about = About::read(path).ok();
         let key = KeyFile::read(&path.join(key::NAME)).unwrap_or(KeyFile::Damaged);
         let journal = Journal::open(folder.clone()).ok();
-        let image_and_owner = journal.and_then(|mut j| Some((j.load().ok()?, j.owner())));
-        let (image, owner) = image_and_owner.unzip();
+        let (image, owner) = journal.map(|(journal, image)| (image, journal.owner())).unzip();
         let of_about = about.and_then(|about| match about {
             Found::Whole(about) => Some(about.node),
             _ => None,

@@ -92,11 +92,11 @@ impl Journal {
     }
 
     /// Opens the journal of a data folder. It does not change the file: a commit that a power cut
-    /// tore was not acknowledged, and the next commit cuts it off.
+    /// tore was not acknowledged, and the next commit cuts it off. Answers with what it holds, too.
     ///
     /// # Errors
     /// [`StoreError`]: another format, a file that is no journal, or the operating system.
-    pub fn open(folder: Arc<Folder>) -> Result<Self, StoreError> {
+    pub fn open(folder: Arc<Folder>) -> Result<(Self, Image), StoreError> {
         let path = folder.path().join(NAME);
         let fail = |error: io::Error| StoreError::io("open", &path, &error);
         let file = files::open(&path, OpenOptions::new().read(true).write(true)).map_err(fail)?;
@@ -125,7 +125,7 @@ impl Journal {
         if let Header::Format(found) = header {
             return Err(StoreError::format(journal.folder.path(), path, found));
         }
-        let contents = journal.resume()?;
+        let contents = journal.resume(|value, _| Value::from(value), |value| value.len())?;
         journal.owner = match header {
             Header::Of(node) => Some(node),
             _ => contents.owner,
@@ -141,7 +141,8 @@ impl Journal {
         journal.is_cut = !contents.marked && !journal.damaged;
         journal.is_headless = header == Header::Damaged;
         journal.damaged |= journal.is_headless || contents.owner != journal.owner;
-        Ok(journal)
+        let image = journal.image(contents);
+        Ok((journal, image))
     }
 
     /// Why a file without a header and without any record is no journal.
@@ -161,16 +162,21 @@ impl Journal {
         )
     }
 
-    /// Scans the file for the end of the last commit that counts.
-    fn resume(&mut self) -> Result<Contents<Located>, StoreError> {
+    /// Scans the file for the end of the last commit that counts. Values are held as `keep` says, and `size` tells how
+    /// many bytes such a value has.
+    fn resume<V>(
+        &mut self,
+        keep: impl FnMut(&[u8], Located) -> V,
+        size: impl Fn(&V) -> usize,
+    ) -> Result<Contents<V>, StoreError> {
         let len = self.file.metadata().map_err(|e| self.error("read", &e))?.len();
-        let scanned = scan(&self.file, len, |_, l| l).map_err(|e| self.error("read", &e))?;
+        let scanned = scan(&self.file, len, keep).map_err(|e| self.error("read", &e))?;
         let replay = scanned.replay;
         self.torn = len.saturating_sub(replay.end);
         self.end = replay.end;
         self.commit = replay.commit;
         self.damaged = !replay.contents.damage().is_none();
-        self.live = Live::of(&replay.contents);
+        self.live = Live::of(&replay.contents, size);
         self.is_marked = false;
         Ok(replay.contents)
     }
@@ -248,7 +254,7 @@ impl Journal {
             self.file = file.map_err(|e| self.error("open", &e))?;
             self.is_headless = false;
             self.lost = lost;
-            self.resume().map(drop)
+            self.resume(|value, _| value.len(), |size| *size).map(drop)
         });
         self.failed = swapped.as_ref().err().cloned();
         swapped
@@ -260,6 +266,12 @@ impl Journal {
             files::open(aside, OpenOptions::new().write(true).create_new(true).mode(0o600))?;
         let mut from = files::open(&self.path, OpenOptions::new().read(true))?;
         io::copy(&mut from, &mut to).map(drop)
+    }
+
+    fn image(&self, contents: Contents<Value>) -> Image {
+        let mut image = image(contents);
+        image.damage.header = self.is_headless;
+        image
     }
 
     /// What a scan of the file found damaged.
@@ -319,11 +331,9 @@ impl Journal {
 
 impl Disk for Journal {
     fn load(&mut self) -> Result<Image, StoreError> {
-        let scanned =
-            scan(&self.file, self.end, |value, _| value).map_err(|e| self.error("read", &e))?;
-        let mut image = image(scanned.replay.contents);
-        image.damage.header = self.is_headless;
-        Ok(image)
+        let scanned = scan(&self.file, self.end, |value, _| value.into())
+            .map_err(|e| self.error("read", &e))?;
+        Ok(self.image(scanned.replay.contents))
     }
 
     fn commit(&mut self, writes: &[Write]) -> Result<(), StoreError> {
@@ -440,7 +450,7 @@ impl Disk for Journal {
 /// The contents of a journal file that no agent writes to any more.
 pub(super) fn read(path: &Path) -> io::Result<Image> {
     let file = files::open(path, OpenOptions::new().read(true))?;
-    let scanned = scan(&file, file.metadata()?.len(), |value, _| value)?;
+    let scanned = scan(&file, file.metadata()?.len(), |value, _| value.into())?;
     Ok(image(scanned.replay.contents))
 }
 

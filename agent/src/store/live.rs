@@ -9,7 +9,6 @@ use peerage_proto::replica::{Dot, StoreOp, Writer};
 use super::Write;
 use super::record::HEAD_AND_KEY_MAX;
 use super::replay::Contents;
-use super::scan::Located;
 
 /// The sizes of the records that count. Invariant: `bytes` is their sum.
 #[derive(Debug, Default)]
@@ -42,15 +41,15 @@ impl Changes {
 }
 
 impl Live {
-    /// The records that count among those that a scan found.
-    pub(super) fn of(contents: &Contents<Located>) -> Self {
-        let size = |located: &Located| (HEAD_AND_KEY_MAX + located.len) as u64;
+    /// The records that count among those that a scan found. `len` tells how many bytes a value has.
+    pub(super) fn of<V>(contents: &Contents<V>, len: impl Fn(&V) -> usize) -> Self {
+        let size = |value: &V| (HEAD_AND_KEY_MAX + len(value)) as u64;
         let mut changes = Changes::default();
-        for (dot, located) in &contents.changes {
-            changes.insert(*dot, size(located));
+        for (dot, value) in &contents.changes {
+            changes.insert(*dot, size(value));
         }
         let meta: HashMap<_, _> =
-            contents.meta.iter().map(|(name, located)| (name.clone(), size(located))).collect();
+            contents.meta.iter().map(|(name, value)| (name.clone(), size(value))).collect();
         let floor = contents.whole_floor().map_or(0, size);
         let bytes = changes.sum() + meta.values().sum::<u64>() + floor;
         Self { changes, meta, floor, bytes }

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 use super::header::HEADER_LEN;
-use super::record::{HEAD_AND_KEY_MAX, Head, Value};
+use super::record::{HEAD_AND_KEY_MAX, Head};
 use super::replay::Replay;
 
 /// How much is read at once: large enough that the disk streams, small against the agent's memory.
@@ -29,7 +29,7 @@ pub(super) struct Scanned<V> {
 pub(super) fn scan<V>(
     file: &File,
     len: u64,
-    mut keep: impl FnMut(Value, Located) -> V,
+    mut keep: impl FnMut(&[u8], Located) -> V,
 ) -> io::Result<Scanned<V>> {
     let start = HEADER_LEN as u64;
     let mut scanned = Scanned { replay: Replay::new(start), records: 0 };
@@ -44,7 +44,7 @@ pub(super) fn scan<V>(
         let value_at = at + head.len as u64;
         let located = Located { at: value_at, len: head.value_len };
         let bytes = window.bytes(value_at, head.value_len)?;
-        let value = head.matches(bytes).then(|| keep(Value::from(bytes), located));
+        let value = head.matches(bytes).then(|| keep(bytes, located));
         let end = len.min(value_at + head.value_len as u64);
         // The head's own checksum holds, so its length is right, and the next record lies behind
         // the value whether that is whole or not.

@@ -590,7 +590,7 @@ pub(super) fn journal(dir: &Path) -> Journal {
     if !dir.join("journal").exists() {
         Journal::create(&folder, &NodeId([1; 32])).unwrap();
     }
-    Journal::open(folder).unwrap()
+    Journal::open(folder).unwrap().0
 }
 
 /// Flips one bit within the only place in the file that holds these bytes.
