@@ -15,8 +15,9 @@ use peerage_proto::wire::StreamKind;
 /// How many bytes precede a frame.
 pub(super) const PREFIX_BYTES: usize = 4;
 
-/// How much is allocated ahead of what has arrived.
+/// How much is allocated ahead of what has arrived: so many bytes, or so many times as much as has arrived.
 const STEP_BYTES: usize = 64 * 1024;
+const STEP_TIMES: usize = 4;
 
 /// Why a frame was not read or written. The stream is of no use afterwards.
 #[derive(Debug, thiserror::Error)]
@@ -63,8 +64,12 @@ pub(super) fn kind_byte(kind: StreamKind) -> Bytes {
 
 /// Appends a frame to a buffer. The caller has checked that it is within its bound.
 pub(super) fn put_frame(buffer: &mut BytesMut, frame: &[u8]) {
-    buffer.put_u32(u32::try_from(frame.len()).expect("bounds of frames are far below 4 GiB"));
+    buffer.put_slice(&prefix(frame));
     buffer.put_slice(frame);
+}
+
+fn prefix(frame: &[u8]) -> [u8; PREFIX_BYTES] {
+    u32::try_from(frame.len()).expect("bounds of frames are far below 4 GiB").to_be_bytes()
 }
 
 /// Writes one frame of at most `bound` bytes. The stream is left open.
@@ -78,9 +83,9 @@ where
     if frame.len() > bound {
         return Err(FrameError::TooLong { found: frame.len(), bound });
     }
-    let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + frame.len());
-    put_frame(&mut buffer, frame);
-    stream.write_all(&buffer).await.map_err(FrameError::Stream)
+    // Both parts go into the stream's own buffer, and leave in one packet.
+    stream.write_all(&prefix(frame)).await.map_err(FrameError::Stream)?;
+    stream.write_all(frame).await.map_err(FrameError::Stream)
 }
 
 /// Reads one frame of at most `bound` bytes; `None` where the stream ended before one began.
@@ -106,7 +111,7 @@ where
     }
     let mut frame = BytesMut::new();
     while frame.len() < length {
-        let step = (length - frame.len()).min(STEP_BYTES);
+        let step = (length - frame.len()).min(STEP_BYTES.max(STEP_TIMES * frame.len()));
         frame.reserve(step);
         let mut room = (&mut frame).limit(step);
         if stream.read_buf(&mut room).await.map_err(FrameError::Stream)? == 0 {

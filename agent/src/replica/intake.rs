@@ -120,10 +120,16 @@ impl ReplicaHandle {
             let new = verified(changes)?;
             return Ok(Brought { dots: new.iter().map(|change| change.dot).collect(), new });
         }
-        let look_up = |replica: &Replica| {
+        let look_up = move |replica: &Replica| {
+            let stored = |bytes: &ByteBuf| Glance::at(bytes).filter(|it| replica.has_stored(it));
+            // An honest peer brings changes in their order. If both ends are new, looking at the rest does not pay.
+            let mut ends = changes.first().into_iter().chain(changes.last());
+            if is_sparing && ends.all(|bytes| stored(bytes).is_none()) {
+                return (Vec::new(), changes);
+            }
             let (mut known, mut rest) = (Vec::new(), Vec::new());
             for bytes in changes {
-                match Glance::at(&bytes).filter(|glance| replica.has_stored(glance)) {
+                match stored(&bytes) {
                     Some(glance) => known.push(glance.dot),
                     None => rest.push(bytes),
                 }

@@ -28,7 +28,7 @@ use std::sync::{Arc, OnceLock};
 use std::{fmt, mem};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_bytes::{ByteArray, Bytes};
+use serde_bytes::{ByteArray, ByteBuf, Bytes};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -45,7 +45,7 @@ use crate::time::Hlc;
 
 pub use glance::Glance;
 pub use signing::Checked;
-use signing::{Hash, SIGNED_TOGETHER_MAX, Signature};
+use signing::{Hash, PATH_BYTES_MAX, SIGNED_TOGETHER_MAX, Signature};
 pub(super) use testimony::{QUOTED, TWICE};
 pub use trial::{TRIAL_MAX, Trial};
 
@@ -335,7 +335,8 @@ pub struct SignedChange(Arc<Signed>);
 
 struct Signed {
     change: Change,
-    hash: ChangeHash,
+    /// The hash of its body.
+    hash: Hash,
     signature: OnceLock<Signature>,
     /// How many bytes the change takes where it was signed alone.
     size: u32,
@@ -350,8 +351,7 @@ struct Signed {
 pub(super) fn sign_all(changes: &[SignedChange], key: &Keypair) {
     for together in changes.chunks(SIGNED_TOGETHER_MAX) {
         let first = &together[0];
-        let bodies = together.iter().map(|change| body_hash(&codec::encode(&**change)));
-        let bodies: Vec<_> = bodies.collect();
+        let bodies = Vec::from_iter(together.iter().map(|change| change.0.hash));
         let signatures = Signature::of_all(key, first.datacenter, &first.dot, &bodies);
         for (change, signature) in together.iter().zip(signatures) {
             let _ = change.0.signature.set(signature);
@@ -366,7 +366,7 @@ impl SignedChange {
         let apart = |value| Apart::of(&codec::encode(value));
         change.apart = large.map(|(field, value)| (field.clone(), apart(value))).collect();
         let body = codec::encode(&change);
-        let (hash, size) = (short(&body_hash(&body)), size(&body, &change));
+        let (hash, size) = (body_hash(&body), size(&body, &change));
         let (signature, quoted) = (OnceLock::new(), change.read_quoted());
         Self(Arc::new(Signed { change, hash, signature, size, bytes: None, quoted }))
     }
@@ -381,13 +381,7 @@ impl SignedChange {
     }
 
     /// The change that was read from these bytes, with these values behind its body, which has that hash.
-    fn of(
-        change: Change,
-        envelope: Envelope,
-        values: &[Behind],
-        body_hash: &Hash,
-        bytes: &[u8],
-    ) -> Self {
+    fn of(change: Change, envelope: Envelope, values: &[Behind], hash: Hash, bytes: &[u8]) -> Self {
         // Fields that this version does not know take room as all others.
         let size = size(envelope.body, &change);
         let is_as_ours = |(field, bytes): (&Field, &Behind)| {
@@ -400,7 +394,7 @@ impl SignedChange {
         // The rest of the bytes has one form only.
         let is_same = codec::encode(&change) == envelope.body
             && change.apart.keys().zip(values).all(is_as_ours);
-        let (hash, signature) = (short(body_hash), envelope.signature.into());
+        let signature = envelope.signature.into();
         let bytes = (!is_same).then(|| bytes.into());
         let quoted = change.read_quoted();
         Self(Arc::new(Signed { change, hash, signature, size, bytes, quoted }))
@@ -430,7 +424,7 @@ impl SignedChange {
         if change.apart.values().zip(&values).any(is_other) {
             return Err(ChangeError::Content("a value that its writer did not sign"));
         }
-        let change = Self::of(change, envelope, &values, &body, bytes);
+        let change = Self::of(change, envelope, &values, body, bytes);
         change.check()?;
         Ok(change)
     }
@@ -475,7 +469,7 @@ impl SignedChange {
         let (envelope, values) = Envelope::of(&bytes)?;
         let (change, values) = read(envelope.body, values)?;
         let body = body_hash(envelope.body);
-        Ok(Self::of(change, envelope, &values, &body, &bytes))
+        Ok(Self::of(change, envelope, &values, body, &bytes))
     }
 
     /// The same change without the values of these fields, as far as they can be left out.
@@ -498,32 +492,35 @@ impl SignedChange {
 
     /// What stands for the change in the next one of its writer.
     pub fn hash(&self) -> ChangeHash {
-        self.0.hash
+        short(&self.0.hash)
     }
 
     /// A number for the change, which its content decides. The sum of the numbers of several changes
     /// stands for all of them, in whatever order they came and went.
     pub(super) fn mark(&self) -> u64 {
-        u64::from_be_bytes(*self.0.hash.first_chunk().expect("it has 16 bytes"))
+        u64::from_be_bytes(*self.0.hash.first_chunk().expect("it has 32 bytes"))
     }
 
     /// As [`mark`](Self::mark), with a salt: who does not know the salt cannot make two changes that have
     /// the same number.
     pub(super) fn salted_mark(&self, salt: u64) -> u64 {
-        let hash = Sha256::new().chain_update(salt.to_be_bytes()).chain_update(*self.0.hash);
+        let hash = Sha256::new().chain_update(salt.to_be_bytes()).chain_update(*self.hash());
         u64::from_be_bytes(*hash.finalize().first_chunk().expect("it has 32 bytes"))
     }
 
     /// What is to be kept of the change when it is forgotten.
     pub(super) fn tally(&self) -> Tally {
-        let bytes = self.bytes();
-        let (Envelope { signature, body }, _) = Envelope::of(&bytes).expect("it was read before");
-        Tally { dot: self.dot, body: ByteArray::new(body_hash(body)), signature }
+        let signature = self.signature().clone();
+        Tally { dot: self.dot, body: ByteArray::new(self.0.hash), signature }
+    }
+
+    fn signature(&self) -> &Signature {
+        self.0.signature.get().expect("it is signed before anybody gets its bytes")
     }
 
     /// Whether both are one change. One of them may leave values out.
     pub(super) fn is(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) || self.dot == other.dot && self.0.hash == other.0.hash
+        Arc::ptr_eq(&self.0, &other.0) || self.dot == other.dot && self.hash() == other.hash()
     }
 
     /// By how many bytes it gets smaller without the value of a field; 0 where that cannot be left
@@ -545,15 +542,13 @@ impl SignedChange {
     /// # Panics
     /// As [`bytes`](Self::bytes).
     pub fn encoded(&self) -> Vec<u8> {
-        let Signed { change, signature, bytes, .. } = &*self.0;
-        if let Some(bytes) = bytes {
+        if let Some(bytes) = &self.0.bytes {
             return bytes.to_vec();
         }
-        let signature = signature.get().expect("it is signed before anybody gets its bytes");
-        let body = codec::encode(change);
-        let values = values_behind(change);
-        let values = Vec::from_iter(values.iter().map(|value| value.as_deref().map(Bytes::new)));
-        Envelope { signature: signature.clone(), body: &body }.with(&values)
+        let mut bytes = Vec::with_capacity(self.size_bytes() + PATH_BYTES_MAX);
+        let body = |bytes: &mut Vec<u8>| codec::append(bytes, &self.0.change);
+        append(&mut bytes, self.signature(), body, &values_behind(self));
+        bytes
     }
 
     /// How many bytes there are to store and to send, without those that show with which others the
@@ -580,11 +575,11 @@ fn size(body: &[u8], change: &Change) -> u32 {
 const HEAD_BYTES: usize = 1 + 2 + SIGNATURE_LEN + 4;
 
 /// The values that stand behind the body, in the order of `apart`.
-fn values_behind(change: &Change) -> Vec<Option<Vec<u8>>> {
+fn values_behind(change: &Change) -> Vec<Option<ByteBuf>> {
     let value = |(field, apart): (&Field, &Apart)| {
         let mut bytes = Vec::with_capacity(apart.weight + 1);
         codec::append(&mut bytes, change.set.get(field)?);
-        Some(bytes)
+        Some(bytes.into())
     };
     change.apart.iter().map(value).collect()
 }
@@ -628,19 +623,28 @@ impl<'a> Envelope<'a> {
 
     /// The bytes of a change with these values.
     fn with(&self, values: &[Behind]) -> Vec<u8> {
-        let length = u32::try_from(self.body.len()).expect("the bounds of a document are far less");
-        let signature = self.signature.encode();
-        let of_values: usize = values.iter().flatten().map(|value| weight(value.len()) + 1).sum();
-        let size = HEAD_BYTES + signature.len() + self.body.len() + of_values;
-        let mut bytes = Vec::with_capacity(size);
-        bytes.push(VERSION);
-        bytes.extend_from_slice(&signature);
-        bytes.extend_from_slice(&length.to_be_bytes());
-        bytes.extend_from_slice(self.body);
-        if !values.is_empty() {
-            codec::append(&mut bytes, &values);
-        }
+        let mut bytes = Vec::new();
+        append(&mut bytes, &self.signature, |bytes| bytes.extend_from_slice(self.body), values);
         bytes
+    }
+}
+
+/// Appends the bytes of a change. `body` appends its body.
+fn append(
+    bytes: &mut Vec<u8>,
+    signature: &Signature,
+    body: impl FnOnce(&mut Vec<u8>),
+    values: &[impl Serialize],
+) {
+    bytes.push(VERSION);
+    signature.append(bytes);
+    bytes.extend_from_slice(&[0; 4]);
+    let start = bytes.len();
+    body(bytes);
+    let length = u32::try_from(bytes.len() - start).expect("the bounds of a document are far less");
+    bytes[start - 4..start].copy_from_slice(&length.to_be_bytes());
+    if !values.is_empty() {
+        codec::append(bytes, &values);
     }
 }
 
@@ -664,7 +668,8 @@ fn read<'b>(body: &[u8], behind: &'b [u8]) -> Result<(Change, Vec<Behind<'b>>), 
     if change.apart.keys().any(|field| change.set.contains_key(field)) {
         return Err(ChangeError::Content("two values of one field"));
     }
-    let mut set: Vec<(Field, Value)> = mem::take(&mut change.set).into_iter().collect();
+    let mut set = Vec::with_capacity(change.set.len() + values.len());
+    set.extend(mem::take(&mut change.set));
     for ((field, apart), value) in change.apart.iter_mut().zip(&values) {
         if let Some(value) = value {
             apart.weight = weight(value.len());

@@ -149,7 +149,10 @@ impl Document {
             self.look_at_all();
         } else {
             let fields = change.set.keys().chain(&change.unset).chain(change.based_on.keys());
-            fields.collect::<BTreeSet<_>>().into_iter().for_each(|field| self.look_at(field));
+            let mut fields = Vec::from_iter(fields);
+            fields.sort_unstable();
+            fields.dedup();
+            fields.into_iter().for_each(|field| self.look_at(field));
         }
         yields
     }

@@ -310,7 +310,6 @@ impl Replica {
             replica.rise(writer, seq);
         }
         replica.settle_log();
-        replica.doubted = replica.documents.keys().cloned().collect();
         replica.settle_doubts();
         for (path, document) in &mut replica.documents {
             document.look_at_all();
@@ -590,7 +589,7 @@ impl Replica {
         // A peer takes an abridged change only once it knows the changes that superseded the values
         // which are left out. Those are later, so abridged changes go last, and the latest of them
         // first.
-        changes.sort_by_key(|change| {
+        changes.sort_by_cached_key(|change| {
             let is_abridged = change.left_out().next().is_some();
             is_abridged.then_some(std::cmp::Reverse(change.stamp()))
         });

@@ -13,10 +13,12 @@ mod characters;
 use std::borrow::{Borrow, Cow};
 use std::cell::RefCell;
 use std::fmt;
+use std::marker::PhantomData;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize, Serializer};
+use serde::de::{self, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
 
 use characters::{is_invisible, is_mark};
@@ -100,8 +102,7 @@ pub enum NameError {
 
 /// The path of a document, as `storage/nas1`: one or more parts, with slashes between. Cloning
 /// shares the text.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
-#[serde(try_from = "String")]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Path(Arc<str>);
 
 impl Path {
@@ -165,14 +166,6 @@ impl FromStr for Path {
     }
 }
 
-impl TryFrom<String> for Path {
-    type Error = NameError;
-
-    fn try_from(text: String) -> Result<Self, NameError> {
-        text.parse()
-    }
-}
-
 impl From<Path> for String {
     fn from(path: Path) -> Self {
         path.as_str().to_owned()
@@ -182,6 +175,12 @@ impl From<Path> for String {
 impl Serialize for Path {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Path {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_str(Name(PhantomData))
     }
 }
 
@@ -198,8 +197,7 @@ impl fmt::Display for Path {
 }
 
 /// The name of a field of a document. Cloning shares the text.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
-#[serde(try_from = "String")]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Field(Arc<str>);
 
 thread_local! {
@@ -235,14 +233,6 @@ impl FromStr for Field {
     }
 }
 
-impl TryFrom<String> for Field {
-    type Error = NameError;
-
-    fn try_from(text: String) -> Result<Self, NameError> {
-        text.parse()
-    }
-}
-
 impl From<Field> for String {
     fn from(field: Field) -> Self {
         field.as_str().to_owned()
@@ -255,6 +245,12 @@ impl Serialize for Field {
     }
 }
 
+impl<'de> Deserialize<'de> for Field {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_str(Name(PhantomData))
+    }
+}
+
 impl Borrow<str> for Field {
     fn borrow(&self) -> &str {
         &self.0
@@ -264,6 +260,26 @@ impl Borrow<str> for Field {
 impl fmt::Display for Field {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
+    }
+}
+
+/// Reads a path or a field, without a copy of its text in between.
+struct Name<T>(PhantomData<T>);
+
+impl<T: FromStr<Err = NameError>> Visitor<'_> for Name<T> {
+    type Value = T;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<T, E> {
+        text.parse().map_err(E::custom)
+    }
+
+    // An older version takes a name as bytes, too, and all nodes must take the same changes.
+    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<T, E> {
+        self.visit_str(str::from_utf8(bytes).map_err(E::custom)?)
     }
 }
 

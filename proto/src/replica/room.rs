@@ -388,9 +388,6 @@ impl Replica {
         forgotten: &[SignedChange],
         commit: &mut Commit,
     ) {
-        if !forgotten.is_empty() {
-            self.sign();
-        }
         let pool = self.pool(reserved);
         pool.moved(before, after);
         for change in forgotten {
@@ -402,6 +399,7 @@ impl Replica {
             let told = self.tallies.get(&writer).map_or(0, |tally| tally.dot.seq);
             let is_latest = told < seq && logged.is_some_and(|(last, _)| *last == seq);
             if is_latest && !self.floor.has_closed(&writer) {
+                self.sign();
                 let tally = Arc::new(change.tally());
                 self.take_tally(tally.clone());
                 commit.ops.push(StoreOp::Tally(tally));

@@ -5,9 +5,11 @@
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::marker::PhantomData;
 use std::ops::Index;
 use std::{fmt, mem, slice, vec};
 
+use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// How many entries may be moved by an insertion or a removal.
@@ -308,7 +310,26 @@ impl<K: Ord + Serialize, V: Serialize> Serialize for SmallMap<K, V> {
 
 impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Deserialize<'de> for SmallMap<K, V> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(BTreeMap::deserialize(deserializer)?.into_iter().collect())
+        deserializer.deserialize_map(MapVisitor(PhantomData))
+    }
+}
+
+struct MapVisitor<K, V>(PhantomData<(K, V)>);
+
+impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Visitor<'de> for MapVisitor<K, V> {
+    type Value = SmallMap<K, V>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        // The sender tells the size, and may lie.
+        let mut entries = Vec::with_capacity(map.size_hint().unwrap_or(0).min(FEW_MAX));
+        while let Some(entry) = map.next_entry()? {
+            entries.push(entry);
+        }
+        Ok(entries.into_iter().collect())
     }
 }
 

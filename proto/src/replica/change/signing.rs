@@ -10,13 +10,17 @@ use serde_bytes::{ByteArray, ByteBuf};
 use sha2::{Digest, Sha256};
 
 use crate::codec;
-use crate::id::{DataCenterId, NodeId};
+use crate::id::DataCenterId;
 use crate::identity::{BadSignature, Domain, Keypair, SIGNATURE_LEN};
 use crate::replica::vector::Dot;
 
 /// How many changes one signature covers at most. Each of them is longer by 32 bytes for every time
 /// that this doubles.
 pub(super) const SIGNED_TOGETHER_MAX: usize = 64;
+
+/// How many hashes an audit path has at most, and how many bytes.
+const DEPTH_MAX: usize = SIGNED_TOGETHER_MAX.ilog2() as usize;
+pub(super) const PATH_BYTES_MAX: usize = 32 * DEPTH_MAX;
 
 /// A SHA-256.
 pub(super) type Hash = [u8; 32];
@@ -73,13 +77,23 @@ impl Signature {
         Some((Self { bytes: *signature, among }, rest))
     }
 
-    /// The binary form.
-    pub(super) fn encode(&self) -> Vec<u8> {
-        let (count, index, path) = match &self.among {
-            Some(among) => (among.count, among.index, &among.path[..]),
-            None => (1, 0, &[][..]),
-        };
-        [&[count, index][..], &self.bytes, path.as_flattened()].concat()
+    /// Appends the binary form.
+    pub(super) fn append(&self, bytes: &mut Vec<u8>) {
+        let (index, count, path) = self.place();
+        for part in [&[count, index][..], &self.bytes, path.as_flattened()] {
+            bytes.extend_from_slice(part);
+        }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.append(&mut bytes);
+        bytes
+    }
+
+    /// Which of how many changes it is, and its audit path.
+    fn place(&self) -> (u8, u8, &[Hash]) {
+        self.among.as_ref().map_or((0, 1, &[]), |among| (among.index, among.count, &among.path))
     }
 
     /// Checks that the writer of this change signed it: the one whose body has that hash.
@@ -90,14 +104,16 @@ impl Signature {
         body: &Hash,
         checked: &mut Checked,
     ) -> Result<(), BadSignature> {
-        let (index, count, path) = match &self.among {
-            Some(among) => (among.index, among.count, &among.path[..]),
-            None => (0, 1, &[][..]),
-        };
-        let first = dot.seq.checked_sub(index.into()).ok_or(BadSignature)?;
-        let root = climb(index.into(), count.into(), *body, &mut path.iter());
-        let signed = signed(datacenter, &Dot { seq: first, ..*dot }, count, &root);
-        checked.check(dot.writer.node, signed, &self.bytes)
+        let (index, count, path) = self.place();
+        let first = Dot { seq: dot.seq.checked_sub(index.into()).ok_or(BadSignature)?, ..*dot };
+        let root = checked.climb(index.into(), count.into(), *body, path);
+        let claim = (datacenter, first, count, root, self.bytes);
+        if checked.claim != Some(claim) {
+            let signed = signed(datacenter, &first, count, &root);
+            dot.writer.node.verify(Domain::Change, &signed, &self.bytes)?;
+            checked.claim = Some(claim);
+        }
+        Ok(())
     }
 }
 
@@ -117,25 +133,28 @@ impl<'de> Deserialize<'de> for Signature {
     }
 }
 
-/// The signature that was checked last: it often covers the next change as well.
+/// What was worked out for the change that was checked last. The next change often has the same signature, and most of
+/// the same way to the root.
 #[derive(Debug, Default)]
-pub struct Checked(Option<(NodeId, Vec<u8>, [u8; SIGNATURE_LEN])>);
+pub struct Checked {
+    /// The last signature that held, behind all that it covers.
+    claim: Option<(DataCenterId, Dot, u8, Hash, [u8; SIGNATURE_LEN])>,
+    /// For each length of an audit path, the last node at its end: its left and its right child, and its hash.
+    nodes: [Option<[Hash; 3]>; DEPTH_MAX],
+}
 
 impl Checked {
-    fn check(
-        &mut self,
-        node: NodeId,
-        signed: Vec<u8>,
-        signature: &[u8; SIGNATURE_LEN],
-    ) -> Result<(), BadSignature> {
-        let is_known = |(by, known, with): &(NodeId, Vec<u8>, [u8; SIGNATURE_LEN])| {
-            (by, known, with) == (&node, &signed, signature)
+    /// The root to which an audit path leads. The path is as long as [`depth`] says.
+    fn climb(&mut self, index: usize, count: usize, body: Hash, path: &[Hash]) -> Hash {
+        let Some((beside, below)) = path.split_last() else { return body };
+        let (left, right) = match left_of(count) {
+            left if index < left => (self.climb(index, left, body, below), *beside),
+            left => (*beside, self.climb(index - left, count - left, body, below)),
         };
-        if !self.0.as_ref().is_some_and(is_known) {
-            node.verify(Domain::Change, &signed, signature)?;
-            self.0 = Some((node, signed, *signature));
+        match &mut self.nodes[below.len()] {
+            Some([l, r, hash]) if (*l, *r) == (left, right) => *hash,
+            known => known.insert([left, right, node(&left, &right)])[2],
         }
-        Ok(())
     }
 }
 
@@ -172,28 +191,6 @@ fn depth(index: usize, count: usize) -> usize {
         _ if count == 1 => 0,
         left if index < left => 1 + depth(index, left),
         left => 1 + depth(index - left, count - left),
-    }
-}
-
-/// The root to which an audit path leads.
-fn climb<'h>(
-    index: usize,
-    count: usize,
-    body: Hash,
-    path: &mut impl Iterator<Item = &'h Hash>,
-) -> Hash {
-    if count == 1 {
-        return body;
-    }
-    let left = left_of(count);
-    let (below, is_left) = match index < left {
-        true => (climb(index, left, body, path), true),
-        false => (climb(index - left, count - left, body, path), false),
-    };
-    match path.next() {
-        Some(beside) if is_left => node(&below, beside),
-        Some(beside) => node(beside, &below),
-        None => below,
     }
 }
 
@@ -242,6 +239,23 @@ mod tests {
                 .check(DataCenterId([8; 16]), &first(&key), &bodies[0], &mut checked)
                 .is_err()
         );
+    }
+
+    #[test]
+    fn after_its_neighbour_a_change_holds_with_no_other_audit_path() {
+        let key = Keypair::from_seed([1; 32]);
+        let bodies: Vec<Hash> = (0..SIGNED_TOGETHER_MAX as u8 - 3).map(|n| [n; 32]).collect();
+        let mut checked = Checked::default();
+        for (index, right) in Signature::of_all(&key, DC, &first(&key), &bodies).iter().enumerate()
+        {
+            let dot = Dot { seq: 7 + index as u64, ..first(&key) };
+            for level in 0..right.place().2.len() {
+                assert_eq!(right.check(DC, &dot, &bodies[index], &mut checked), Ok(()));
+                let mut wrong = right.clone();
+                wrong.among.as_mut().unwrap().path[level][0] ^= 1;
+                assert!(wrong.check(DC, &dot, &bodies[index], &mut checked).is_err());
+            }
+        }
     }
 
     #[test]
