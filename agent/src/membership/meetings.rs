@@ -109,6 +109,9 @@ impl Meetings {
             | DisconnectReason::Failed(_) => {
                 self.liveness.evidence(peer, Evidence::Unreachable);
             }
+            // What waited for the peer is lost. The peer may take the next connection for the same one, and begin no
+            // session itself.
+            DisconnectReason::Here { code: CloseCode::Overrun, .. } => self.catch_up(peer),
             // A reset comes from an agent that is up again.
             DisconnectReason::Here { .. }
             | DisconnectReason::ByPeer { .. }

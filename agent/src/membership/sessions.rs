@@ -28,6 +28,9 @@ const VOICES_MAX: usize = 15;
 /// How long each may take to answer.
 const VOICE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How often a session is begun anew because other members were bringing much. Comparing digests finds what is left.
+const TURNS_MAX: usize = 8;
+
 /// Brings this node's changes to other members, and their changes to this node.
 #[derive(Clone)]
 pub struct Sessions {
@@ -66,13 +69,8 @@ impl Sessions {
     }
 
     async fn session(&self, peer: NodeId) -> Option<SessionReport> {
-        let outcome = match self.mesh.open(peer, StreamKind::Sync).await {
-            Ok((send, recv)) => self.run(peer, send, recv).await,
-            Err(error) => {
-                debug!(peer = %peer.short(), %error, "no session");
-                return None;
-            }
-        };
+        let (send, recv) = self.open(peer).await?;
+        let outcome = self.run(peer, send, recv).await;
         match &outcome {
             Ok(report) if report.sent + report.received > 0 => {
                 info!(
@@ -88,9 +86,35 @@ impl Sessions {
         outcome.ok()
     }
 
+    async fn open(&self, peer: NodeId) -> Option<(SendStream, RecvStream)> {
+        let opened = self.mesh.open(peer, StreamKind::Sync).await;
+        opened.inspect_err(|error| debug!(peer = %peer.short(), %error, "no session")).ok()
+    }
+
+    /// Runs a session on a stream. Where another member is just bringing much, a new session follows once that has
+    /// come: this peer may hold something else.
+    pub(super) async fn run(
+        &self,
+        peer: NodeId,
+        send: SendStream,
+        recv: RecvStream,
+    ) -> Result<SessionReport, SyncError> {
+        let mut outcome = self.run_once(peer, send, recv).await;
+        for _ in 0..TURNS_MAX {
+            if !matches!(outcome, Err(SyncError::Brought))
+                || !self.replica.until_turn_of(peer).await
+            {
+                break;
+            }
+            let Some((send, recv)) = self.open(peer).await else { break };
+            outcome = self.run_once(peer, send, recv).await;
+        }
+        outcome
+    }
+
     /// Runs a session on a stream, unless nothing large gets through to the peer: then the stream
     /// is reset, so that its data does not hold up small messages.
-    pub(super) async fn run(
+    async fn run_once(
         &self,
         peer: NodeId,
         mut send: SendStream,

@@ -1,24 +1,28 @@
 //! One member at a time brings much: several that bring the same at once hold each other up.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use peerage_proto::id::NodeId;
-use peerage_proto::replica::Vector;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 
-/// From how many changes on that is much.
-const MANY: u64 = 1000;
+use super::ReplicaHandle;
 
-/// Who brings much now. A member is refused once at most before it may, so that no other one can keep it
-/// out by bringing little for ever.
+/// How long a member waits for others that bring much. Then it brings beside them, so that no other one can keep it
+/// out by bringing little for ever. Each further member that waits comes this much later.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// Who brings much now.
 #[derive(Debug, Default)]
-pub(super) struct Bringing(Mutex<State>);
+pub(super) struct Bringing(watch::Sender<State>);
 
 #[derive(Debug, Default)]
 struct State {
     under_way: usize,
-    /// The members that were refused and did not bring anything since.
-    refused: BTreeSet<NodeId>,
+    /// The members that were refused and had no session since, and when their wait ends.
+    waiting: BTreeMap<NodeId, Instant>,
 }
 
 /// The turn of a member, until it is dropped.
@@ -26,59 +30,82 @@ struct State {
 pub(super) struct Turn(Arc<Bringing>);
 
 impl Bringing {
-    /// Lets a member bring what it has seen and this node has not. None where that is much and another
-    /// member is just doing it: what this node lacks after that, a later session brings.
-    pub(super) fn begin(
-        self: &Arc<Self>,
-        peer: NodeId,
-        ours: &Vector,
-        theirs: &Vector,
-    ) -> Option<Option<Turn>> {
-        let lacking = theirs.iter().map(|(writer, seq)| seq.saturating_sub(ours.seen(writer)));
-        if lacking.fold(0, u64::saturating_add) < MANY {
-            return Some(None);
-        }
-        let mut state = self.lock();
-        if state.under_way > 0 && state.refused.insert(peer) {
-            return None;
-        }
-        state.refused.remove(&peer);
-        state.under_way += 1;
-        Some(Some(Turn(self.clone())))
+    /// Lets a member bring what it has seen and this node has not. None where that is much, and the member has to
+    /// [wait](ReplicaHandle::until_turn_of) for another one.
+    pub(super) fn begin(self: &Arc<Self>, peer: NodeId, is_much: bool) -> Option<Option<Turn>> {
+        let now = Instant::now();
+        let may = self.0.send_if_modified(|state| {
+            if is_much && state.under_way > 0 {
+                let last = state.waiting.values().copied().fold(now, Instant::max);
+                if now < *state.waiting.entry(peer).or_insert(last + WAIT_MAX) {
+                    return false;
+                }
+            }
+            state.waiting.remove(&peer);
+            state.under_way += usize::from(is_much);
+            true
+        });
+        may.then(|| is_much.then(|| Turn(self.clone())))
     }
+}
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+impl ReplicaHandle {
+    /// Waits a few seconds at most until a member that was refused may try again: no other one brings much, or its wait
+    /// has ended. Answers with whether it may.
+    pub async fn until_turn_of(&self, peer: NodeId) -> bool {
+        let mut state = self.bringing.0.subscribe();
+        let Some(end) = state.borrow().waiting.get(&peer).copied() else { return true };
+        let limit = Instant::now() + WAIT_MAX;
+        let free = state.wait_for(|state| state.under_way == 0);
+        timeout_at(end.min(limit), free).await.is_ok() || end <= limit
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        self.0.lock().under_way -= 1;
+        self.0.0.send_modify(|state| state.under_way -= 1);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use peerage_proto::replica::Writer;
+    use peerage_proto::id::DataCenterId;
+    use peerage_proto::identity::Keypair;
+    use peerage_proto::replica::{Limits, Replica};
+    use tokio::time::sleep;
 
     use super::*;
+    use crate::host::clock::Clock;
+    use crate::replica::memory;
 
-    fn seen(seq: u64) -> Vector {
-        let mut vector = Vector::default();
-        vector.raise(Writer { node: NodeId([9; 32]), incarnation: 1 }, seq);
-        vector
-    }
+    #[tokio::test(start_paused = true)]
+    async fn of_members_that_bring_much_one_does_and_none_is_kept_out_for_long() {
+        let key = Keypair::from_seed([1; 32]);
+        let replica = Replica::new(DataCenterId([1; 16]), key, Limits::default());
+        let here = memory::serve(replica, Clock::start_at(0));
+        let [one, two, three] = [1, 2, 3].map(|n| NodeId([n; 32]));
+        let (begun, first) =
+            (Instant::now(), here.bringing.begin(one, true).expect("nobody else does"));
+        assert!(here.bringing.begin(two, true).is_none());
+        assert!(here.bringing.begin(two, true).is_none(), "asking again does not help");
+        assert!(matches!(here.bringing.begin(three, false), Some(None)), "little may always come");
 
-    #[test]
-    fn of_members_that_bring_much_one_does_and_none_is_kept_out_for_long() {
-        let (bringing, ours) = (Arc::new(Bringing::default()), seen(10));
-        let begin = |n: u8, theirs| bringing.begin(NodeId([n; 32]), &ours, &seen(theirs));
-        let first = begin(1, 5000).expect("nobody else does");
-        assert!(begin(2, 5000).is_none());
-        assert!(matches!(begin(3, 20), Some(None)), "whoever brings little always may");
-        let second = begin(2, 5000).expect("it was refused once");
-        drop((first, second));
-        assert!(matches!(begin(4, 5000), Some(Some(_))));
+        let ends = async {
+            sleep(WAIT_MAX / 3).await;
+            drop(first);
+        };
+        assert!(tokio::join!(ends, here.until_turn_of(two)).1);
+        assert_eq!(begun.elapsed(), WAIT_MAX / 3);
+
+        let _faster = here.bringing.begin(three, true).expect("nobody else does");
+        assert!(here.bringing.begin(two, true).is_none());
+        assert!(here.bringing.begin(one, true).is_none());
+        let (_, may) = tokio::join!(here.until_turn_of(one), async {
+            assert!(here.until_turn_of(two).await);
+            assert_eq!(begun.elapsed(), WAIT_MAX);
+            [one, two].map(|peer| here.bringing.begin(peer, true).is_some())
+        });
+        assert_eq!(may, [false, true], "one after the other");
+        assert!(here.until_turn_of(one).await && begun.elapsed() == 2 * WAIT_MAX);
     }
 }

@@ -13,11 +13,13 @@ use peerage_proto::replica::floor::LATEST_MAX;
 use peerage_proto::replica::sync::{
     FRAME_BYTES_MAX, Have, PARTS_MAX, PushFrame, Seen, SyncFrame, chunks, floor_parts, targets,
 };
-use peerage_proto::replica::{ChangeError, Dot, Floor, Holdings, Replica, SignedChange, Vector};
+use peerage_proto::replica::{
+    ChangeError, Dot, Floor, Holdings, Replica, SignedChange, Vector, Writer,
+};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use crate::mesh::{FrameError, read_frame, write_frame};
@@ -40,6 +42,9 @@ const HOLDINGS_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// How many bytes of changes may wait until the end of a session for others that they need.
 const LATE_BYTES_MAX: usize = 128 * 1024 * 1024;
+
+/// How many frames of a session may be verified and wait for their merge.
+const FRAMES_AHEAD: usize = 4;
 
 /// Where frames for peers are queued.
 pub trait Outbox: Send + Sync + 'static {
@@ -275,13 +280,9 @@ where
         };
         parts = Some(theirs);
     }
-    let _bringing = match returns {
-        true => None,
-        false => {
-            let turn = replica.bringing.begin(peer, &ours.vector, &theirs.vector);
-            turn.ok_or(SyncError::Brought)?
-        }
-    };
+    let parts = parts.filter(|_| ours.repairs_parts(&theirs));
+    let brings_much = !returns && ours.is_far_behind(&theirs);
+    let _bringing = replica.bringing.begin(peer, brings_much).ok_or(SyncError::Brought)?;
     // Each return takes over all that a member holds: one at a time is enough.
     let _turn = match returns {
         true => Some(replica.return_turn().ok_or(SyncError::Moved)?),
@@ -427,54 +428,67 @@ async fn receive<R: AsyncRead + Unpin>(
     recv: &mut R,
     replica: &ReplicaHandle,
 ) -> Result<(usize, bool), SyncError> {
-    let (mut received, mut late, mut new) = (0, Vec::new(), Vec::new());
-    let (mut late_bytes, mut flooding) = (0, BTreeSet::new());
-    loop {
-        // While the changes of one frame are put on disk, the next ones come and are verified.
-        let merging = async {
-            let all = new.is_empty() || replica.merge(new.clone(), false).await?;
-            Ok::<_, SyncError>(all)
-        };
-        let reading = async {
-            let frame = read(recv).await?;
-            let SyncFrame::Changes(changes) = frame else { return Ok((frame, Vec::new())) };
-            received += changes.len();
-            let Brought { new, .. } = replica.look_through(peer, changes).await?;
-            Ok((SyncFrame::Changes(Vec::new()), new))
-        };
-        let (all, (frame, next)) = tokio::try_join!(merging, reading)?;
-        let before = std::mem::replace(&mut new, next);
-        if !all {
-            // Of who wrote far too much nothing is taken, and that is not the peer's fault.
-            let part = move |replica: &Replica| -> (Vec<_>, Vec<_>) {
-                before
-                    .into_iter()
-                    .partition(|change| replica.is_flooded_by(&change.dot.writer.node))
-            };
-            let (flood, wanted) = replica.read_stored(part).await?;
-            flooding.extend(flood.iter().map(|change| change.dot.writer));
-            late_bytes += wanted.iter().map(SignedChange::size_bytes).sum::<usize>();
-            if late_bytes > LATE_BYTES_MAX {
-                return Err(SyncError::Abridged);
-            }
-            late.extend(wanted);
-        }
-        match frame {
-            SyncFrame::Changes(_) => {}
-            SyncFrame::Done(seen) => {
-                // By now all that belongs to these changes is here, or the peer left it out.
-                if !late.is_empty() && !replica.merge(late, false).await? {
-                    return Err(SyncError::Abridged);
+    // While changes are merged and put on disk, the next ones come and are verified.
+    let (verified, waiting) = mpsc::channel(FRAMES_AHEAD);
+    let reading = async move {
+        let mut received = 0;
+        loop {
+            match read(recv).await? {
+                SyncFrame::Changes(changes) => {
+                    received += changes.len();
+                    let Brought { new, .. } = replica.look_through(peer, changes).await?;
+                    verified.send(new).await.map_err(|_| WriteFailure::Stopping)?;
                 }
-                // There may be room by now, but what was not taken must not count as seen.
-                let taken = seen.vector.iter().filter(|(writer, _)| !flooding.contains(*writer));
-                let vector = Vec::from_iter(taken.map(|(writer, seq)| (*writer, *seq))).into();
-                let seen = Seen { vector, ..seen };
-                return Ok((received, replica.absorb(seen).await?));
+                SyncFrame::Done(seen) => return Ok((received, seen)),
+                _ => return Err(SyncError::Peer("said something out of turn")),
             }
-            _ => return Err(SyncError::Peer("said something out of turn")),
         }
+    };
+    // What was verified is merged also where the session breaks off.
+    let (read, untaken) = tokio::join!(reading, merge_all(waiting, replica));
+    let (Untaken { late, flooding }, (received, seen)) = (untaken?, read?);
+    // By now all that belongs to these changes is here, or the peer left it out.
+    if !late.is_empty() && !replica.merge(late, false).await? {
+        return Err(SyncError::Abridged);
     }
+    // There may be room by now, but what was not taken must not count as seen.
+    let taken = seen.vector.iter().filter(|(writer, _)| !flooding.contains(*writer));
+    let vector = Vec::from_iter(taken.map(|(writer, seq)| (*writer, *seq))).into();
+    Ok((received, replica.absorb(Seen { vector, ..seen }).await?))
+}
+
+/// What a session brought, and the replica did not take.
+struct Untaken {
+    /// Changes that wait for others which they need.
+    late: Vec<SignedChange>,
+    /// Writers that wrote far too much. That is not the peer's fault.
+    flooding: BTreeSet<Writer>,
+}
+
+/// Merges the changes of a session's frames. Frames that wait together share a commit.
+async fn merge_all(
+    mut frames: mpsc::Receiver<Vec<SignedChange>>,
+    replica: &ReplicaHandle,
+) -> Result<Untaken, SyncError> {
+    let (mut late, mut late_bytes, mut flooding) = (Vec::new(), 0, BTreeSet::new());
+    let mut waiting = Vec::new();
+    while frames.recv_many(&mut waiting, FRAMES_AHEAD).await > 0 {
+        let changes = Vec::from_iter(waiting.drain(..).flatten());
+        if changes.is_empty() || replica.merge(changes.clone(), false).await? {
+            continue;
+        }
+        let part = move |replica: &Replica| -> (Vec<_>, Vec<_>) {
+            changes.into_iter().partition(|change| replica.is_flooded_by(&change.dot.writer.node))
+        };
+        let (flood, wanted) = replica.read_stored(part).await?;
+        flooding.extend(flood.iter().map(|change| change.dot.writer));
+        late_bytes += wanted.iter().map(SignedChange::size_bytes).sum::<usize>();
+        if late_bytes > LATE_BYTES_MAX {
+            return Err(SyncError::Abridged);
+        }
+        late.extend(wanted);
+    }
+    Ok(Untaken { late, flooding })
 }
 
 async fn write<S: AsyncWrite + Unpin>(send: &mut S, frame: SyncFrame) -> Result<(), SyncError> {

@@ -56,6 +56,9 @@ pub const DIRECT_MAX: usize = 64;
 /// anti-entropy reaches the missed ones.
 pub const FANOUT: usize = 8;
 
+/// From how many missing changes on a node is far behind.
+const MANY: u64 = 1000;
+
 /// One frame of an anti-entropy session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SyncFrame {
@@ -191,6 +194,20 @@ impl Have {
         is_same && differs || self.salt_with(other).is_multiple_of(8)
     }
 
+    /// Whether this side lacks [many](MANY) changes that the other side has seen.
+    pub fn is_far_behind(&self, other: &Self) -> bool {
+        let lacking =
+            other.vector.iter().map(|(writer, seq)| seq.saturating_sub(self.vector.seen(writer)));
+        lacking.fold(0, u64::saturating_add) >= MANY
+    }
+
+    /// Whether this side sends the changes of the parts that differ. Where one side is far behind, all parts differ, so
+    /// it seldom does. It cannot be never: a member can keep two others far apart for good.
+    pub fn repairs_parts(&self, other: &Self) -> bool {
+        let is_near = !self.is_far_behind(other) && !other.is_far_behind(self);
+        is_near || self.salt_with(other).is_multiple_of(64)
+    }
+
     /// The salt of the numbers that the two sides compare ([`Replica::parts`]). Nobody else knows it.
     ///
     /// [`Replica::parts`]: super::Replica::parts
@@ -252,10 +269,13 @@ pub enum CutAnswer {
 }
 
 macro_rules! frame {
-    ($name:ty) => {
+    ($name:ty $(, $with_changes:pat => $changes:ident)?) => {
         impl $name {
             /// The binary form.
             pub fn encode(&self) -> Vec<u8> {
+                $(if let $with_changes = self {
+                    return with_changes(self, $changes);
+                })?
                 codec::encode(self)
             }
 
@@ -270,10 +290,20 @@ macro_rules! frame {
     };
 }
 
-frame!(SyncFrame);
-frame!(PushFrame);
+frame!(SyncFrame, Self::Changes(changes) => changes);
+frame!(PushFrame, Self::Changes { changes, .. } => changes);
 frame!(CutQuestion);
 frame!(CutAnswer);
+
+/// Encodes a frame that carries these changes, into a buffer that need not grow.
+fn with_changes(frame: &impl Serialize, changes: &[ByteBuf]) -> Vec<u8> {
+    // What stands before each change, and around all of them.
+    let (each, around) = (5, 64);
+    let size: usize = changes.iter().map(|change| each + change.len()).sum();
+    let mut bytes = Vec::with_capacity(around + size);
+    codec::append(&mut bytes, frame);
+    bytes
+}
 
 /// Splits an encoded floor into parts that each fit into one frame.
 pub fn floor_parts(floor: &Floor) -> Vec<ByteBuf> {
@@ -325,6 +355,22 @@ mod tests {
     use serde_bytes::ByteArray;
 
     use super::*;
+
+    #[test]
+    fn parts_are_seldom_repaired_where_either_side_is_far_behind() {
+        let have = |seq| {
+            let vector = vec![(Writer { node: NodeId([9; 32]), incarnation: 1 }, seq)].into();
+            Have { vector, floor: FloorMark::default(), contents: 0, salt: 0 }
+        };
+        let (behind, near, far) = (have(10), have(9 + MANY), have(10 + MANY));
+        assert!(behind.is_far_behind(&far) && !far.is_far_behind(&behind));
+        let repairs = |ours: &Have, theirs: &Have| {
+            let drawn = (0..640).map(|salt| Have { salt, ..ours.clone() });
+            drawn.filter(|ours| ours.compares_with(theirs) && ours.repairs_parts(theirs)).count()
+        };
+        assert_eq!([repairs(&behind, &near), repairs(&near, &behind)], [80, 80]);
+        assert_eq!([repairs(&behind, &far), repairs(&far, &behind)], [10, 10]);
+    }
 
     fn bytes() -> impl Strategy<Value = Vec<ByteBuf>> {
         let one = prop::collection::vec(any::<u8>(), 0..40).prop_map(ByteBuf::from);
