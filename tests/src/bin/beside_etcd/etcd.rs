@@ -12,16 +12,9 @@ use peerage_tests::agent::die_with_parent;
 use peerage_tests::patience::{LATER, eventually};
 use prost::Message;
 use tempfile::TempDir;
-use tokio::task::JoinSet;
 
 use crate::connection::{Connection, Watch};
 use crate::side::{Client, Side};
-
-/// How many writes etcd takes in one request (`--max-txn-ops`).
-const AT_ONCE: usize = 128;
-
-/// How many connections import at the same time.
-const IMPORTERS: usize = 16;
 
 /// Members of one cluster.
 pub(crate) struct Etcd {
@@ -78,27 +71,6 @@ impl Side for Etcd {
 
     async fn client(&self, node: usize) -> io::Result<Asked> {
         Connection::tcp(self.members[node].client_port).await.map(Asked)
-    }
-
-    async fn import(&self, documents: Vec<(String, String)>) {
-        let put = |(key, value): &(String, String)| Operation { put: Some(Put::new(key, value)) };
-        let parts = documents.chunks(AT_ONCE);
-        let parts: Vec<_> =
-            parts.map(|part| Transaction { operations: part.iter().map(put).collect() }).collect();
-        let running = (0..self.nodes()).filter(|&node| self.members[node].child.is_some());
-        let mut running = running.cycle();
-        let mut importers = JoinSet::new();
-        for importer in 0..IMPORTERS {
-            let node = running.next().expect("a member runs");
-            let mut client = self.client(node).await.expect("it answers");
-            let parts: Vec<_> = parts.iter().skip(importer).step_by(IMPORTERS).cloned().collect();
-            importers.spawn_local(async move {
-                for part in parts {
-                    client.ask::<Answer>("KV/Txn", &part).await.expect("it writes");
-                }
-            });
-        }
-        importers.join_all().await;
     }
 
     async fn victim(&self) -> usize {
@@ -197,6 +169,12 @@ impl Asked {
 impl Client for Asked {
     async fn write(&mut self, key: &str, value: &str) {
         self.ask::<Answer>("KV/Put", &Put::new(key, value)).await.expect("it writes");
+    }
+
+    async fn write_many(&mut self, documents: Vec<(String, String)>) {
+        let put = |(key, value): &(String, String)| Operation { put: Some(Put::new(key, value)) };
+        let transaction = Transaction { operations: documents.iter().map(put).collect() };
+        self.ask::<Answer>("KV/Txn", &transaction).await.expect("it writes");
     }
 
     async fn write_on_all(&mut self, _key: &str, _value: &str) -> bool {

@@ -94,6 +94,7 @@ async fn measure(nodes: usize, plan: &Plan) -> [Figures; 2] {
                 for _ in 0..plan.runs {
                     many::many(Peerage::found(nodes), &mut ours).await;
                     many::many(Etcd::found(nodes), &mut theirs).await;
+                    many::at_once(Peerage::found(nodes), &mut ours).await;
                 }
             }
         }

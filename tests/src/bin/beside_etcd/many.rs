@@ -4,12 +4,19 @@ use std::time::Instant;
 
 use peerage_tests::comparison::{Figures, Unit};
 use peerage_tests::process::own_bytes;
+use tokio::task::JoinSet;
 
-use crate::side::{Side, state, until_same, until_same_but, wait};
+use crate::side::{Client, Side, state, until_same, until_same_but, wait};
 
 /// How many documents there are, and how large each is, in bytes.
 const DOCUMENTS: usize = 10_000;
 const DOCUMENT_BYTES: usize = 1000;
+
+/// How many documents one request has: as many as etcd takes (`--max-txn-ops`).
+const AT_ONCE: usize = 128;
+
+/// How many connections import at the same time, spread over the nodes.
+const IMPORTERS: usize = 16;
 
 /// The documents of a run, which differ from those of the run before.
 fn documents(run: usize) -> Vec<(String, String)> {
@@ -17,12 +24,40 @@ fn documents(run: usize) -> Vec<(String, String)> {
     (0..DOCUMENTS).map(|i| (format!("bench/{i}"), text.clone())).collect()
 }
 
+/// Writes the documents in parts, through all nodes but one that does not run.
+async fn import(side: &impl Side, away: Option<usize>, documents: Vec<(String, String)>) {
+    let mut shares = vec![Vec::new(); IMPORTERS];
+    for (number, document) in documents.into_iter().enumerate() {
+        shares[number / AT_ONCE % IMPORTERS].push(document);
+    }
+    let running = (0..side.nodes()).filter(|node| Some(*node) != away).cycle();
+    let mut importers = JoinSet::new();
+    for (node, mut share) in running.zip(shares) {
+        let mut client = side.client(node).await.expect("it answers");
+        importers.spawn_local(async move {
+            while !share.is_empty() {
+                client.write_many(share.drain(..share.len().min(AT_ONCE)).collect()).await;
+            }
+        });
+    }
+    importers.join_all().await;
+}
+
+/// Writes the documents in one request, all or none. Only peerage can do that.
+pub(crate) async fn at_once(side: impl Side, figures: &mut Figures) {
+    let (all, mut client) = (documents(0), side.client(0).await.expect("it answers"));
+    let started = Instant::now();
+    client.write_many(all).await;
+    let rate = vec![DOCUMENTS as f64 / until_same(&side, started).await.as_secs_f64()];
+    figures.add("import of the same as one commit, until all hold them", Unit::PerSecond, rate);
+}
+
 /// Writes the documents, lets a node miss them, and starts it with them.
 pub(crate) async fn many(mut side: impl Side, figures: &mut Figures) {
     let first = documents(0);
     let started = Instant::now();
-    side.import(first).await;
-    let import = vec![DOCUMENTS as f64 / until_same(&side, started).await.as_secs_f64()];
+    import(&side, None, first).await;
+    let rate = vec![DOCUMENTS as f64 / until_same(&side, started).await.as_secs_f64()];
 
     let victim = side.victim().await;
     let held = state(&side, victim).await;
@@ -37,12 +72,12 @@ pub(crate) async fn many(mut side: impl Side, figures: &mut Figures) {
     let memory = vec![own_bytes(side.pid(victim))];
 
     side.kill(victim);
-    side.import(documents(1)).await;
+    import(&side, Some(victim), documents(1)).await;
     until_same_but(&side, Some(victim), Instant::now()).await;
     let started = Instant::now();
     side.start(victim);
     let missed = vec![until_same(&side, started).await.as_secs_f64()];
-    figures.add("import of 10,000 documents of 1 kB, until all hold them", Unit::PerSecond, import);
+    figures.add("import of 10,000 documents of 1 kB, until all hold them", Unit::PerSecond, rate);
     figures.add("start of a node that holds them, until it answers", Unit::Seconds, start);
     figures.add("its memory then, without what is in files", Unit::Bytes, memory);
     figures.add(

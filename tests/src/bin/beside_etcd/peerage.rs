@@ -38,21 +38,6 @@ impl Side for Peerage {
         Connection::unix(&self.0[node].socket()).await.map(Asked)
     }
 
-    async fn import(&self, documents: Vec<(String, String)>) {
-        let document = |(path, text): (String, String)| Document {
-            path,
-            fields: [(FIELD.into(), text.into())].into(),
-            ..Document::default()
-        };
-        let request = ApplyDocuments {
-            documents: documents.into_iter().map(document).collect(),
-            ..ApplyDocuments::default()
-        };
-        let mut client = self.client(0).await.expect("it answers");
-        let body = serde_json::to_vec(&request).expect("it has a form in JSON");
-        client.ask(Method::POST, "apply", body).await.expect("it imports");
-    }
-
     async fn victim(&self) -> usize {
         self.nodes() - 1
     }
@@ -94,6 +79,20 @@ impl Asked {
 impl Client for Asked {
     async fn write(&mut self, key: &str, value: &str) {
         self.set(key, value, "").await;
+    }
+
+    async fn write_many(&mut self, documents: Vec<(String, String)>) {
+        let document = |(path, text): (String, String)| Document {
+            path,
+            fields: [(FIELD.into(), text.into())].into(),
+            ..Document::default()
+        };
+        let request = ApplyDocuments {
+            documents: documents.into_iter().map(document).collect(),
+            ..ApplyDocuments::default()
+        };
+        let body = serde_json::to_vec(&request).expect("it has a form in JSON");
+        self.ask(Method::POST, "apply", body).await.expect("it writes");
     }
 
     async fn write_on_all(&mut self, key: &str, value: &str) -> bool {

@@ -24,9 +24,6 @@ pub(crate) trait Side {
     /// Connects with a node.
     async fn client(&self, node: usize) -> io::Result<Self::Client>;
 
-    /// Writes all of this, a key and a value each, in the fastest way that there is.
-    async fn import(&self, documents: Vec<(String, String)>);
-
     /// A node whose end does not hold up the others.
     async fn victim(&self) -> usize;
 
@@ -44,6 +41,9 @@ pub(crate) trait Side {
 pub(crate) trait Client {
     /// Writes a value; returns once it is acknowledged.
     async fn write(&mut self, key: &str, value: &str);
+
+    /// Writes all of this or nothing, a key and a value each.
+    async fn write_many(&mut self, documents: Vec<(String, String)>);
 
     /// As [`Client::write`], acknowledged by all nodes. Returns whether the side can do that.
     async fn write_on_all(&mut self, key: &str, value: &str) -> bool;
