@@ -28,7 +28,8 @@ impl Serve<ListCerts> for Agent {
         let Some(office) = self.certs.office() else { return Ok(List::made(Vec::new())) };
         let (documents, fleet) = (self.documents(CERTS.to_owned()).await?, office.fleet());
         let holds = fleet.holds();
-        let shown = documents.into_iter().map(|(name, fields)| {
+        let known = documents.into_iter().filter(|(name, _)| is_known(&fleet, name));
+        let shown = known.map(|(name, fields)| {
             let mut cert = Cert::of(&fleet, &holds, &name, fields);
             cert.instances.truncate(1);
             cert
@@ -174,8 +175,15 @@ impl Agent {
     pub(super) async fn shown_cert(&self, name: &str) -> Answer<Cert> {
         let fields = self.documents(format!("{CERTS}{name}")).await?.remove(name);
         let fleet = self.office()?.fleet();
+        let fields = fields.filter(|_| is_known(&fleet, name));
         Ok(Cert::of(&fleet, &fleet.holds(), name, fields.ok_or_else(|| not_found(CERTS, name))?))
     }
+}
+
+/// Whether the rules know a certificate. A document of another node can be read a moment earlier, before it is on this
+/// node's disk, and would be shown as failing.
+fn is_known(fleet: &Fleet, name: &str) -> bool {
+    fleet.catalog.specs.contains_key(name)
 }
 
 /// The setting of this name, and its slots: all, or that of one node.
