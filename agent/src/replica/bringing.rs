@@ -8,8 +8,6 @@ use peerage_proto::id::NodeId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::ReplicaHandle;
-
 /// How long a member waits for others that bring much. Then it brings beside them, so that no other one can keep it
 /// out by bringing little for ever. Each further member that waits comes this much later.
 const WAIT_MAX: Duration = Duration::from_secs(3);
@@ -31,7 +29,7 @@ pub(super) struct Turn(Arc<Bringing>);
 
 impl Bringing {
     /// Lets a member bring what it has seen and this node has not. None where that is much, and the member has to
-    /// [wait](ReplicaHandle::until_turn_of) for another one.
+    /// [wait](Self::until_turn_of) for another one.
     pub(super) fn begin(self: &Arc<Self>, peer: NodeId, is_much: bool) -> Option<Option<Turn>> {
         let now = Instant::now();
         let may = self.0.send_if_modified(|state| {
@@ -47,13 +45,11 @@ impl Bringing {
         });
         may.then(|| is_much.then(|| Turn(self.clone())))
     }
-}
 
-impl ReplicaHandle {
     /// Waits a few seconds at most until a member that was refused may try again: no other one brings much, or its wait
     /// has ended. Answers with whether it may.
-    pub async fn until_turn_of(&self, peer: NodeId) -> bool {
-        let mut state = self.bringing.0.subscribe();
+    pub(super) async fn until_turn_of(&self, peer: NodeId) -> bool {
+        let mut state = self.0.subscribe();
         let Some(end) = state.borrow().waiting.get(&peer).copied() else { return true };
         let limit = Instant::now() + WAIT_MAX;
         let free = state.wait_for(|state| state.under_way == 0);
@@ -69,26 +65,18 @@ impl Drop for Turn {
 
 #[cfg(test)]
 mod tests {
-    use peerage_proto::id::DataCenterId;
-    use peerage_proto::identity::Keypair;
-    use peerage_proto::replica::{Limits, Replica};
     use tokio::time::sleep;
 
     use super::*;
-    use crate::host::clock::Clock;
-    use crate::replica::memory;
 
     #[tokio::test(start_paused = true)]
     async fn of_members_that_bring_much_one_does_and_none_is_kept_out_for_long() {
-        let key = Keypair::from_seed([1; 32]);
-        let replica = Replica::new(DataCenterId([1; 16]), key, Limits::default());
-        let here = memory::serve(replica, Clock::start_at(0));
+        let here = Arc::new(Bringing::default());
         let [one, two, three] = [1, 2, 3].map(|n| NodeId([n; 32]));
-        let (begun, first) =
-            (Instant::now(), here.bringing.begin(one, true).expect("nobody else does"));
-        assert!(here.bringing.begin(two, true).is_none());
-        assert!(here.bringing.begin(two, true).is_none(), "asking again does not help");
-        assert!(matches!(here.bringing.begin(three, false), Some(None)), "little may always come");
+        let (begun, first) = (Instant::now(), here.begin(one, true).expect("nobody else does"));
+        assert!(here.begin(two, true).is_none());
+        assert!(here.begin(two, true).is_none(), "asking again does not help");
+        assert!(matches!(here.begin(three, false), Some(None)), "little may always come");
 
         let ends = async {
             sleep(WAIT_MAX / 3).await;
@@ -97,13 +85,13 @@ mod tests {
         assert!(tokio::join!(ends, here.until_turn_of(two)).1);
         assert_eq!(begun.elapsed(), WAIT_MAX / 3);
 
-        let _faster = here.bringing.begin(three, true).expect("nobody else does");
-        assert!(here.bringing.begin(two, true).is_none());
-        assert!(here.bringing.begin(one, true).is_none());
+        let _faster = here.begin(three, true).expect("nobody else does");
+        assert!(here.begin(two, true).is_none());
+        assert!(here.begin(one, true).is_none());
         let (_, may) = tokio::join!(here.until_turn_of(one), async {
             assert!(here.until_turn_of(two).await);
             assert_eq!(begun.elapsed(), WAIT_MAX);
-            [one, two].map(|peer| here.bringing.begin(peer, true).is_some())
+            [one, two].map(|peer| here.begin(peer, true).is_some())
         });
         assert_eq!(may, [false, true], "one after the other");
         assert!(here.until_turn_of(one).await && begun.elapsed() == 2 * WAIT_MAX);

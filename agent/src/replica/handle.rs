@@ -386,6 +386,12 @@ impl ReplicaHandle {
         }
     }
 
+    /// Waits a few seconds at most, after a session ended since another member was bringing much. Answers with whether
+    /// this peer may try again.
+    pub async fn until_turn_of(&self, peer: NodeId) -> bool {
+        self.bringing.until_turn_of(peer).await
+    }
+
     /// Lets the caller have this node return; none while another session does.
     pub(super) fn return_turn(&self) -> Option<OwnedSemaphorePermit> {
         self.returning.clone().try_acquire_owned().ok()

@@ -23,7 +23,7 @@ mod renewal;
 mod spec;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use account::{Account, DIRECTORIES, Limits};
 pub use authority::Authority;

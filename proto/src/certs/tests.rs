@@ -127,21 +127,6 @@ fn the_clerk_permits_first_then_its_deputies_and_at_last_the_node_that_orders() 
 }
 
 #[test]
-fn a_certificate_ends_soon_when_that_of_any_node_does() {
-    let mut world = World::of(2);
-    let all = world.want("own", json!({"names": ["{node}.example.org"]}));
-    world.issue(&all.of(Some(node(1))), 90 * DAY_MS);
-    world.issue(&all.of(Some(node(2))), 8 * DAY_MS);
-    let ends_soon = |world: &World| {
-        crate::api::certs::Cert::of(&world.seen_by(1), &Holds::new(), "own", Default::default())
-            .ends_soon
-    };
-    assert!(!ends_soon(&world));
-    world.now_ms += 6 * DAY_MS;
-    assert!(ends_soon(&world));
-}
-
-#[test]
 fn attempts_follow_after_one_ten_and_a_hundred_minutes_and_sooner_near_the_end() {
     let minutes = |left| [1, 2, 3, 4].map(|count| retry_delay_ms(60, count, left) / MINUTE_MS);
     assert_eq!(minutes(None), [1, 10, 100, 1440]);
@@ -271,20 +256,20 @@ fn the_own_ca_signs_below_its_domains_and_inside_its_networks() {
     }
 }
 
-fn node(n: u8) -> NodeId {
+pub(crate) fn node(n: u8) -> NodeId {
     Keypair::from_seed([n; 32]).node_id()
 }
 
 /// Members with an account at Let's Encrypt and a plugin.
-struct World {
+pub(crate) struct World {
     replica: Replica,
     nodes: u8,
     away: BTreeMap<NodeId, u64>,
-    now_ms: u64,
+    pub(crate) now_ms: u64,
 }
 
 impl World {
-    fn of(nodes: u8) -> Self {
+    pub(crate) fn of(nodes: u8) -> Self {
         let datacenter = DataCenterId::founded(&node(1), 1);
         let new =
             |n| Replica::new(datacenter, Keypair::from_seed([n; 32]), replica::Limits::default());
@@ -322,14 +307,14 @@ impl World {
         self.write(slot.edit(entries));
     }
 
-    fn want(&mut self, name: &str, fields: Value) -> Slot {
+    pub(crate) fn want(&mut self, name: &str, fields: Value) -> Slot {
         let path = format!("{CERTS}{name}");
         self.set(&path, json!({"type": "acme", "account": "main", "plugin": "http"}));
         self.set(&path, fields);
         Slot { name: name.to_owned(), node: None }
     }
 
-    fn seen_by(&self, n: u8) -> Fleet {
+    pub(crate) fn seen_by(&self, n: u8) -> Fleet {
         let (catalog, roster) =
             (Catalog::of(&self.replica).into(), Roster::of(&self.replica).into());
         let away = self.away.clone();
@@ -359,7 +344,7 @@ impl World {
         permitted.collect()
     }
 
-    fn issue(&mut self, slot: &Slot, life_ms: u64) -> Issued {
+    pub(crate) fn issue(&mut self, slot: &Slot, life_ms: u64) -> Issued {
         let (fleet, from_ms) = (self.seen_by(1), self.now_ms);
         let case = fleet.case(slot).unwrap();
         let (serial, names) = (slot.name.clone(), case.names.clone().unwrap());

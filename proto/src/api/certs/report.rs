@@ -146,3 +146,27 @@ fn deployment(case: &Case, node: NodeId) -> Deployment {
     let serial = last.and_then(|deployed| deployed.serial.clone());
     Deployment { node: case.fleet.roster.name_of(&node), done, serial, fault }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::certs::tests::{World, node};
+
+    const DAY_MS: u64 = 24 * 3600 * 1000;
+
+    #[test]
+    fn a_certificate_ends_soon_when_that_of_any_node_does() {
+        let mut world = World::of(2);
+        let all = world.want("own", json!({"names": ["{node}.example.org"]}));
+        world.issue(&all.of(Some(node(1))), 90 * DAY_MS);
+        world.issue(&all.of(Some(node(2))), 8 * DAY_MS);
+        let ends_soon = |world: &World| {
+            Cert::of(&world.seen_by(1), &Holds::new(), "own", Fields::new()).ends_soon
+        };
+        assert!(!ends_soon(&world));
+        world.now_ms += 6 * DAY_MS;
+        assert!(ends_soon(&world));
+    }
+}
