@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{Fleet, HOUR_MS, digest};
+use super::{HOUR_MS, digest};
 use crate::replica::{Document, Edit, Path};
 
 /// What the paths of the records of pauses begin with.
@@ -31,6 +31,21 @@ pub enum Errand {
 }
 
 impl Errand {
+    /// The edit that records a pause for this errand of an account, which begins at this time.
+    pub(super) fn pausing(
+        self,
+        (account, directory): (&str, &str),
+        at_ms: u64,
+        wait: Duration,
+        words: &str,
+    ) -> Option<(Path, Edit)> {
+        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+        let words = words.chars().take(WORDS_MAX).collect();
+        let pause = Pause { ca: digest(&directory), at_ms, wait_ms, words };
+        let set = [(self.field().parse().ok()?, json!(pause))].into();
+        Some((format!("{PAUSES}{account}").parse().ok()?, Edit { set, ..Edit::default() }))
+    }
+
     fn field(self) -> &'static str {
         match self {
             Self::Account => "account",
@@ -61,42 +76,14 @@ impl Pauses {
         Self { account: of(Errand::Account), window: of(Errand::Window) }
     }
 
-    fn of(&self, errand: Errand) -> Option<&Pause> {
-        match errand {
-            Errand::Account => self.account.as_ref(),
-            Errand::Window => self.window.as_ref(),
-        }
-    }
-}
-
-impl Fleet {
-    /// For how long an errand of an account still waits, and the CA's words; `None` where it may go.
-    pub fn pause_of(&self, account: &str, errand: Errand) -> Option<(Duration, &str)> {
-        let ca = digest(&self.catalog.account(account).ok()?.directory);
-        let own = self.catalog.pauses.get(account).and_then(|pauses| pauses.of(errand));
-        let own = own.filter(|pause| pause.ca == ca && self.is_credible(pause.at_ms));
-        let own = own.map(|it| (it.at_ms + it.wait_ms.min(PAUSE_MAX_MS), it.words.as_str()));
-        // A key that may be stolen is replaced also while orders pause.
-        let of_orders = self.pause_of_orders(account).filter(|_| errand == Errand::Window);
-        let (until_ms, words) = own.max(of_orders).filter(|(until, _)| *until > self.now_ms)?;
-        Some((Duration::from_millis(until_ms - self.now_ms), words))
-    }
-
-    /// The edit that tells all nodes that the CA has answered an errand with these words, and wants them to wait.
-    pub fn pausing(
-        &self,
-        account: &str,
-        errand: Errand,
-        wait: Duration,
-        words: &str,
-    ) -> Option<(Path, Edit)> {
-        let pause = Pause {
-            ca: digest(&self.catalog.account(account).ok()?.directory),
-            at_ms: self.now_ms,
-            wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
-            words: words.chars().take(WORDS_MAX).collect(),
+    /// The latest pause of an errand at the CA with this directory: when it began, when it ends, and the CA's words.
+    pub(super) fn of(&self, errand: Errand, directory: &str) -> Option<(u64, u64, &str)> {
+        let pause = match errand {
+            Errand::Account => &self.account,
+            Errand::Window => &self.window,
         };
-        let set = [(errand.field().parse().ok()?, json!(pause))].into();
-        Some((format!("{PAUSES}{account}").parse().ok()?, Edit { set, ..Edit::default() }))
+        let Pause { at_ms, wait_ms, words, .. } =
+            pause.as_ref().filter(|pause| pause.ca == digest(&directory))?;
+        Some((*at_ms, at_ms.saturating_add((*wait_ms).min(PAUSE_MAX_MS)), words))
     }
 }

@@ -5,10 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::Duration;
 
 use super::budget::Budget;
 use super::pause::PAUSE_MAX_MS;
-use super::{Case, Fleet, Limit, MINUTE_MS, Record, SECOND_MS, Slot, Trouble};
+use super::{Case, Errand, Fleet, Limit, MINUTE_MS, Record, SECOND_MS, Slot, Trouble};
+use crate::replica::{Edit, Path};
 
 /// How many orders of one account are open at once.
 const OPEN_MAX: usize = 16;
@@ -144,8 +146,32 @@ impl Fleet {
         ((until_ms > self.now_ms).then(|| Hold::Paused(until_ms, words.to_owned())), open_max)
     }
 
+    /// For how long an errand of an account still waits, and the CA's words; `None` where it may go.
+    pub fn pause_of(&self, account: &str, errand: Errand) -> Option<(Duration, &str)> {
+        let directory = &self.catalog.account(account).ok()?.directory;
+        let own = self.catalog.pauses.get(account).and_then(|pauses| pauses.of(errand, directory));
+        let own = own.filter(|(at_ms, ..)| self.is_credible(*at_ms));
+        let own = own.map(|(_, until_ms, words)| (until_ms, words));
+        // A key that may be stolen is replaced also while orders pause.
+        let of_orders = self.pause_of_orders(account).filter(|_| errand == Errand::Window);
+        let (until_ms, words) = own.max(of_orders).filter(|(until, _)| *until > self.now_ms)?;
+        Some((Duration::from_millis(until_ms - self.now_ms), words))
+    }
+
+    /// The edit that tells all nodes that the CA has answered an errand with these words, and wants them to wait.
+    pub fn pausing(
+        &self,
+        account: &str,
+        errand: Errand,
+        wait: Duration,
+        words: &str,
+    ) -> Option<(Path, Edit)> {
+        let directory = &self.catalog.account(account).ok()?.directory;
+        errand.pausing((account, directory), self.now_ms, wait, words)
+    }
+
     /// When the latest pause ends or has ended that an order of this account met, and the CA's words.
-    pub(super) fn pause_of_orders(&self, account: &str) -> Option<(u64, &str)> {
+    fn pause_of_orders(&self, account: &str) -> Option<(u64, &str)> {
         let troubles = self.records_of(account).filter_map(|it| self.pause_in(it, account));
         troubles.map(|it| (it.pause_ms.min(it.at_ms + PAUSE_MAX_MS), it.words.as_str())).max()
     }
