@@ -28,6 +28,8 @@ pub enum Domain {
     Vitals,
     /// A cut, by a member that agrees to it.
     Cut,
+    /// The inventory of a node, for its keepers.
+    Guests,
 }
 
 impl Domain {
@@ -43,6 +45,7 @@ impl Domain {
             Self::Goodbye => b"peerage bye    1",
             Self::Vitals => b"peerage vitals 1",
             Self::Cut => b"peerage cut    1",
+            Self::Guests => b"peerage guests 1",
         }
     }
 }

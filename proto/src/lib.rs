@@ -18,6 +18,7 @@ pub mod certs;
 pub mod codec;
 pub mod departure;
 pub mod door;
+pub mod guests;
 pub mod hands;
 pub mod id;
 pub mod identity;

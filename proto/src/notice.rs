@@ -55,6 +55,8 @@ pub enum NoticeKind {
     Joins,
     /// A certificate of this node fails to be ordered or deployed, or is about to end.
     Certificates,
+    /// An engine of guests on this node hangs, or answers with errors.
+    Engines,
     /// Programs on this node do not get what is set.
     Mirror,
     /// A hook, a template, a storage or another consumer of settings fails on this node.
@@ -69,7 +71,7 @@ pub enum NoticeKind {
 
 impl NoticeKind {
     /// All kinds, the gravest first.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::Copy,
         Self::Ended,
         Self::Removal,
@@ -86,6 +88,7 @@ impl NoticeKind {
         Self::Name,
         Self::Joins,
         Self::Certificates,
+        Self::Engines,
         Self::Mirror,
         Self::Consumers,
         Self::Notify,
@@ -112,6 +115,7 @@ impl NoticeKind {
             Self::Name => "name",
             Self::Joins => "joins",
             Self::Certificates => "certificates",
+            Self::Engines => "engines",
             Self::Mirror => "mirror",
             Self::Consumers => "consumers",
             Self::Notify => "notify",
@@ -132,6 +136,7 @@ impl NoticeKind {
             Self::Store => "the settings have room again",
             Self::Bulk => "what is large arrives at all members that answer again",
             Self::Descriptors => "the agent has file descriptors to spare again",
+            Self::Engines => "no engine of this node hangs or fails any more",
             Self::Clock => "this node's clock agrees with the others' again",
             Self::Contested => "no member objects to this node's membership any more",
             Self::Contradiction => "no member that contradicted itself belongs any more",

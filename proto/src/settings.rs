@@ -134,6 +134,11 @@ impl Rule {
     }
 }
 
+/// Whether a text can be the tag of a node or of a guest.
+pub fn is_tag(text: &str) -> bool {
+    form::TAG.fits(text)
+}
+
 /// Whether a field is a secret by the section of its document.
 pub fn is_secret(path: &str, field: &str) -> bool {
     let rule = Section::of(path).and_then(|section| section.rule(field));

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
+use crate::guests::Summary;
 use crate::id::NodeId;
 use crate::notice::Told;
 
@@ -62,6 +63,7 @@ mod name {
     pub(super) const NOTICES: &str = "notices";
     pub(super) const OBJECTORS: &str = "objectors";
     pub(super) const WEB_PORT: &str = "web_port";
+    pub(super) const GUESTS: &str = "guests";
 }
 
 /// What a node says of itself. What it did not say, or said in a way that this version cannot
@@ -101,6 +103,8 @@ pub struct Vitals {
     pub objectors: Vec<NodeId>,
     /// The TCP port at which it serves its pages.
     pub web_port: Option<u16>,
+    /// Its guests in numbers; `None` where it has no engine.
+    pub guests: Option<Summary>,
 }
 
 /// How many changes a node has seen. Two nodes count alike that have agreed on the same number of cuts.
@@ -151,6 +155,7 @@ impl Vitals {
             (name::NOTICES, Told::write(&self.notices, FACT_LEN_MAX)),
             (name::OBJECTORS, Some(objectors).filter(|objectors| !objectors.is_empty())),
             (name::WEB_PORT, self.web_port.map(|port| port.to_string())),
+            (name::GUESTS, self.guests.as_ref().map(Summary::write)),
         ]
         .into_iter()
         .filter_map(|(name, value)| Some((name.to_owned(), value?)))
@@ -185,6 +190,7 @@ impl Vitals {
             name::MEMORY_USED => self.mem_used_bytes = value.parse().ok(),
             name::CLOCK => self.clock_ahead_ms = value.parse().ok(),
             name::WEB_PORT => self.web_port = value.parse().ok(),
+            name::GUESTS => self.guests = Summary::read(value),
             name::NOTICES => self.notices = Told::read(value),
             name::DIGEST if value.len() <= 2 * DIGEST_LEN_MAX => {
                 self.digest = HEXLOWER.decode(value.as_bytes()).ok();
@@ -231,6 +237,7 @@ mod tests {
             notices: vec![Told { kind: "disk".into(), message: "the disk is full".into() }],
             objectors: vec![NodeId([7; 32]), NodeId([8; 32])],
             web_port: Some(4748),
+            guests: Some(Summary { digest: 7, vms: 1, containers: 2, ..Summary::default() }),
         }
     }
 

@@ -394,11 +394,13 @@ pub enum StreamKind {
     Call,
     /// A [`Question`](crate::certs::challenge::Question) about the challenges of a CA, both ways.
     Challenge,
+    /// A [`Question`](crate::guests::Question) about guests, both ways.
+    Guests,
 }
 
 impl StreamKind {
     /// All kinds that this version knows.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Vitals,
         Self::Push,
         Self::Detour,
@@ -411,6 +413,7 @@ impl StreamKind {
         Self::Call,
         Self::Cut,
         Self::Challenge,
+        Self::Guests,
     ];
 
     /// The byte on the wire.
@@ -428,6 +431,7 @@ impl StreamKind {
             Self::Call => 19,
             Self::Cut => 20,
             Self::Challenge => 21,
+            Self::Guests => 22,
         }
     }
 
@@ -442,9 +446,10 @@ impl StreamKind {
             Self::Vitals => 64 * 1024,
             Self::Notify | Self::Challenge => 128 * 1024,
             Self::Digest => DIGEST_BYTES_MAX,
-            Self::Push | Self::Sync | Self::Cut => sync::FRAME_BYTES_MAX,
+            Self::Push | Self::Sync | Self::Cut | Self::Guests => sync::FRAME_BYTES_MAX,
             Self::Detour => DETOUR_BYTES_MAX,
             Self::Trial | Self::InviteUses | Self::Call => 4 * 1024,
+
             Self::Clock => 256,
         }
     }

@@ -507,6 +507,9 @@ impl Refusal<'_> {
         let account = |id: UserId| Place::read(&format!("/access/users/{id}"));
         let place = match (self.policy.spot(self.right.on), self.right.on) {
             (Some(Spot::Node(id)), _) => id.and_then(node),
+            (Some(Spot::Guest(id, engine, key)), _) => {
+                id.and_then(|id| Place::read(&format!("/nodes/{id}/guests/{engine}/{key}")))
+            }
             (Some(Spot::Account(id)), _) => id.and_then(account),
             (Some(Spot::Place(place)), _) => Some(place.clone()),
             (Some(Spot::Setting(path)), _) => {
@@ -618,6 +621,7 @@ impl Policy {
             Resource::Root => Spot::Root,
             Resource::Node(text) => Spot::Node(node(text)),
             Resource::ThisNode => Spot::Node(Some(*me)),
+            Resource::Guest { node: text, engine, key } => Spot::Guest(node(text), engine, key),
             Resource::Setting(path) => Spot::Setting(path),
             Resource::Cert(name) => Spot::Cert(name),
             Resource::Access => Spot::Access,

@@ -163,7 +163,7 @@ impl Place {
     }
 
     fn parts(&self) -> Parts<'_> {
-        Parts { fixed: [None; 3], at: 0, rest: Some(&self.text[1..]), id: self.id }
+        Parts { fixed: [None; 5], at: 0, rest: Some(&self.text[1..]), id: self.id }
     }
 }
 
@@ -180,6 +180,8 @@ pub(super) enum Spot<'a> {
     Root,
     /// A node; `None` where there is no node of that name.
     Node(Option<NodeId>),
+    /// A guest: its node, as above, the word of its engine, and its key.
+    Guest(Option<NodeId>, &'a str, &'a str),
     /// A setting.
     Setting(&'a str),
     /// A certificate; `/certs` for the empty name.
@@ -195,25 +197,26 @@ pub(super) enum Spot<'a> {
 impl<'a> Spot<'a> {
     fn parts(self) -> Parts<'a> {
         use Part::{Nobody, Word};
-        let fixed = |fixed| Parts { fixed, at: 0, rest: None, id: None };
+        let fixed = |first: &[Part<'a>]| {
+            let fixed = std::array::from_fn(|at| first.get(at).copied());
+            Parts { fixed, at: 0, rest: None, id: None }
+        };
         match self {
-            Self::Root => fixed([None; 3]),
-            Self::Node(id) => fixed([
-                Some(Word("nodes")),
-                Some(id.map_or(Nobody, |id| Part::Id(Id::Node(id)))),
-                None,
-            ]),
-            Self::Setting(path) => {
-                Parts { rest: Some(path), ..fixed([Some(Word("settings")), None, None]) }
+            Self::Root => fixed(&[]),
+            Self::Node(id) => {
+                fixed(&[Word("nodes"), id.map_or(Nobody, |id| Part::Id(Id::Node(id)))])
             }
-            Self::Cert(name) => {
-                Parts { rest: Some(name), ..fixed([Some(Word("certs")), None, None]) }
+            Self::Guest(id, engine, key) => {
+                let node = id.map_or(Nobody, |id| Part::Id(Id::Node(id)));
+                fixed(&[Word("nodes"), node, Word("guests"), Word(engine), Word(key)])
             }
-            Self::Access => fixed([Some(Word("access")), None, None]),
-            Self::Account(id) => fixed([
-                Some(Word("access")),
-                Some(Word("users")),
-                Some(id.map_or(Nobody, |id| Part::Id(Id::User(id)))),
+            Self::Setting(path) => Parts { rest: Some(path), ..fixed(&[Word("settings")]) },
+            Self::Cert(name) => Parts { rest: Some(name), ..fixed(&[Word("certs")]) },
+            Self::Access => fixed(&[Word("access")]),
+            Self::Account(id) => fixed(&[
+                Word("access"),
+                Word("users"),
+                id.map_or(Nobody, |id| Part::Id(Id::User(id))),
             ]),
             Self::Place(place) => place.parts(),
         }
@@ -232,7 +235,7 @@ enum Part<'a> {
 /// The parts of a path, made without a copy of them.
 struct Parts<'a> {
     /// The parts that stand first.
-    fixed: [Option<Part<'a>>; 3],
+    fixed: [Option<Part<'a>>; 5],
     at: usize,
     /// The text of the parts that follow.
     rest: Option<&'a str>,

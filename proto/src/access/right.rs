@@ -158,6 +158,15 @@ pub enum Resource<'a> {
     Node(&'a str),
     /// `/nodes/ID` of the node that received the request.
     ThisNode,
+    /// `/nodes/ID/guests/ENGINE/KEY`.
+    Guest {
+        /// Its node, as for [`Resource::Node`].
+        node: &'a str,
+        /// The word of its engine.
+        engine: &'a str,
+        /// The name of a container, the id of a VM.
+        key: &'a str,
+    },
     /// `/settings/PATH`.
     Setting(&'a str),
     /// `/certs/NAME`. The empty name means `/certs`: all certificates, with accounts, plugins and the CA.
@@ -186,6 +195,7 @@ impl fmt::Display for Resource<'_> {
             Self::Root => f.write_str("/"),
             Self::Node(name) => write!(f, "/nodes/{name}"),
             Self::ThisNode => f.write_str("/nodes/self"),
+            Self::Guest { node, engine, key } => write!(f, "/nodes/{node}/guests/{engine}/{key}"),
             Self::Setting(path) => write!(f, "/settings/{path}"),
             Self::Cert("") => f.write_str("/certs"),
             Self::Cert(name) => write!(f, "/certs/{name}"),

@@ -147,9 +147,13 @@ pub struct Event {
 }
 
 impl Item for Event {
-    /// An event about users, or about a document, is for those who may look at these.
+    /// An event about users, a document or a guest is for those who may look at these.
     fn right(&self) -> Option<Right<'_>> {
         let document = self.data.get("path").and_then(Value::as_str);
+        let text = |name: &str| self.data.get(name).and_then(Value::as_str);
+        if let (Some(node), Some(engine), Some(key)) = (text("id"), text("engine"), text("key")) {
+            return Some(Verb::audit(Area::Guest).on(Resource::Guest { node, engine, key }));
+        }
         Some(match (&*self.kind, document) {
             ("access" | "signed-in" | "sign-in-failed", _) => {
                 Verb::audit(Area::Access).on(Resource::Access)

@@ -6,8 +6,10 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::target::{Key, Subject};
 use super::{Item, Listed, Method, Operation, Whole, flag};
 use crate::access::{Area, Resource, Right, Verb};
+use crate::guests::{Maintenance, Summary};
 use crate::notice::Told;
 
 /// Lists the members, by name.
@@ -150,6 +152,32 @@ pub struct Member {
     /// Who asked to remove it (`root on pve-1`), while that waits for another member's word.
     #[serde(default)]
     pub unconfirmed: Option<String>,
+    /// Its tags.
+    #[serde(default)]
+    pub tags: Vec<String>,
+    /// Its maintenance, while that lasts.
+    #[serde(default)]
+    pub maintenance: Option<Maintenance>,
+    /// Its guests in numbers, as it said last; `None` where it has no engine, or that is not known.
+    #[serde(default)]
+    pub guests: Option<Summary>,
+}
+
+impl Subject for Member {
+    fn has(&self, key: Option<Key>, fits: &dyn Fn(&str) -> bool) -> bool {
+        match key {
+            Some(Key::Name) => fits(&self.name),
+            Some(Key::Id) => fits(&self.id),
+            Some(Key::Node) => fits(&self.name) || fits(&self.id),
+            Some(Key::State) => {
+                fits(self.state.word()) || (self.maintenance.is_some() && fits("maintenance"))
+            }
+            Some(Key::Tag) => self.tags.iter().any(|tag| fits(tag)),
+            Some(Key::Version) => self.version.as_deref().is_some_and(fits),
+            Some(_) => false,
+            None => fits(&self.name) || self.addresses.iter().any(|address| fits(address)),
+        }
+    }
 }
 
 impl Item for Member {

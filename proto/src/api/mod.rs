@@ -23,6 +23,7 @@ pub mod effects;
 pub mod error;
 pub mod events;
 pub mod going_back;
+pub mod guests;
 pub mod invites;
 pub mod links;
 pub mod members;
@@ -36,6 +37,7 @@ pub mod settings;
 pub mod since;
 pub mod span;
 mod table;
+pub mod target;
 pub mod trial;
 pub mod wait;
 

@@ -9,6 +9,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::guests::{Order, Source, Taken};
+
 pub use certs::{CertFiles, DnsChange, check_webroot_file};
 pub use section::Followed;
 pub use storage::{Layout, MOUNT_SECONDS, MountUnit, Storage};
@@ -18,6 +20,9 @@ pub const REQUEST_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// How long an answer may be, in bytes.
 pub const ANSWER_BYTES_MAX: u64 = 64 * 1024;
+
+/// How long a report about guests may be, in bytes.
+pub const REPORT_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
 /// A request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +82,21 @@ pub enum Request {
     },
     /// Add or remove a value of a TXT record by a listed hook.
     Dns(DnsChange),
+    /// Tell the guests of a listed engine. After the answer comes one line of JSON for each
+    /// [`Report`](crate::guests::Report), until the agent hangs up.
+    Guests {
+        /// The engine.
+        source: Source,
+        /// Where the agent's configuration says that the engine is. Root must have listed the same place.
+        place: Option<PathBuf>,
+    },
+    /// Start or stop a guest of a listed engine.
+    Power {
+        /// What is to be done.
+        order: Order,
+        /// As for [`Guests`](Self::Guests).
+        place: Option<PathBuf>,
+    },
 }
 
 /// A text with its name.
@@ -117,6 +137,8 @@ pub enum Answer {
         /// For a file: whether it said something else before.
         changed: bool,
     },
+    /// An engine has taken an order, or has refused it with these words.
+    Taken(Result<Taken, String>),
     /// Root did not turn it on.
     Off,
     /// It is not done, and why.

@@ -17,7 +17,7 @@ use crate::wire::StreamKind;
 pub use matcher::Matcher;
 pub use outbox::{Outbox, Step, ranked};
 pub use target::{Gotify, Letter, Mail, Security, Smtp, Target, Webhook};
-pub use witness::Witness;
+pub use witness::{Witness, is_expected_in_maintenance};
 
 /// The section of the settings that holds targets and matchers.
 pub const SECTION: &str = "notify/";

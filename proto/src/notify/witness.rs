@@ -54,6 +54,14 @@ impl Witness {
     }
 }
 
+/// Whether nobody is to hear of an event about a node that is in maintenance. That it is back is told, since it may have
+/// been told down before the maintenance; so is what threatens its data, and what people do on it.
+pub fn is_expected_in_maintenance(kind: &str, data: &Value) -> bool {
+    let is_harmless = || NoticeKind::ALL.iter().any(|one| one.word() == kind && !one.is_grave());
+    matches!(kind, "down" | "stopped" | "path" | "guest")
+        || (data["notice"] == "begins" && is_harmless())
+}
+
 fn severity(kind: &str, data: &Value) -> Option<Severity> {
     let is_grave = || NoticeKind::ALL.iter().any(|one| one.word() == kind && one.is_grave());
     Some(match (kind, data["notice"].as_str()) {
@@ -65,7 +73,9 @@ fn severity(kind: &str, data: &Value) -> Option<Severity> {
         ("alive", _) if data["was"] == "suspect" || data["was"] == "unknown" => return None,
         ("down", _) => Severity::Error,
         ("duplicate" | "objected" | "sign-in-failed" | "unaccepted", _) => Severity::Warning,
-        ("path" | "settings" | "signed-in", _) => Severity::Info,
+        ("guest", _) if data["state"] == "crashed" => Severity::Warning,
+        ("guest-power", _) if data["step"] == "failed" => Severity::Warning,
+        ("guest" | "guest-power" | "path" | "settings" | "signed-in", _) => Severity::Info,
         _ => Severity::Notice,
     })
 }

@@ -340,6 +340,7 @@ mod tests {
     #[test]
     fn the_bytes_on_the_wire_stay_as_they_are() {
         let vitals = Vitals {
+            guests: None,
             version: Some("1.0.0".into()),
             name: Some("pve-1".into()),
             boot: Some(7),

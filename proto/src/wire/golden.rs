@@ -94,6 +94,6 @@ fn every_number_keeps_its_meaning() {
     assert_eq!(
         kinds,
         "1 Vitals 2 Push 3 Detour 4 Digest 5 Trial 6 Notify 16 Sync 17 InviteUses 18 Clock 19 Call 20 Cut \
-         21 Challenge "
+         21 Challenge 22 Guests "
     );
 }

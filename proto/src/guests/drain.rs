@@ -1,0 +1,60 @@
+//! Which guests a drain stops, and in which order.
+
+use std::cmp::Reverse;
+
+use super::engine::{Engine, Health, SourceStatus};
+use super::guest::{Guest, Kind, ManagerKind, State};
+use super::inventory::Inventory;
+
+/// What a drain does with the guests of a node that are not stopped.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Plan<'i> {
+    /// The guests that it stops, in this order.
+    pub stops: Vec<&'i Guest>,
+    /// The guests that it leaves, each with the reason.
+    pub leaves: Vec<(&'i Guest, &'static str)>,
+    /// Why guests may run that are in neither list. The node is not drained then.
+    pub unseen: Vec<String>,
+}
+
+/// The plan for a node. Containers stop before VMs, and of each kind the latest to start stops first: a guest usually
+/// starts after the guests that it needs. They are started again in the opposite order.
+pub fn plan(inventory: &Inventory) -> Plan<'_> {
+    let mut plan = Plan::default();
+    for guest in inventory.guests.iter().filter(|guest| !guest.state.is_off()) {
+        // Without a look at the container it is not known whether a stop would remove it.
+        let is_uninspected =
+            matches!(guest.engine, Engine::Docker | Engine::Podman) && guest.since_ms.is_none();
+        match reason_to_leave(guest) {
+            Some(reason) => plan.leaves.push((guest, reason)),
+            None if is_uninspected => {
+                plan.unseen.push(format!("{}: a container does not answer", guest.source()))
+            }
+            None => plan.stops.push(guest),
+        }
+    }
+    for SourceStatus { source, health, why, running, .. } in &inventory.sources {
+        let may_hide =
+            running.map_or(!matches!(health, Health::Ok | Health::Absent), |running| running > 0);
+        plan.unseen.extend(may_hide.then(|| format!("{source} ({}): {why}", health.word())));
+    }
+    plan.unseen.dedup();
+    plan.stops.sort_by_key(|guest| (guest.kind == Kind::Vm, Reverse(guest.since_ms)));
+    plan
+}
+
+fn reason_to_leave(guest: &Guest) -> Option<&'static str> {
+    Some(match guest.manager.as_ref().map(|manager| manager.kind) {
+        Some(ManagerKind::Swarm) => "Swarm moves it: `docker node update --availability drain`",
+        Some(ManagerKind::Kubernetes) => "Kubernetes moves it: `kubectl drain`",
+        Some(ManagerKind::Ha) => {
+            "Proxmox HA moves it: `ha-manager crm-command node-maintenance enable`"
+        }
+        _ if guest.engine == Engine::Qemu => "no engine manages it",
+        _ if guest.is_transient && guest.unit().is_none() => {
+            "its engine would remove it, and it could not be started again"
+        }
+        _ if guest.state == State::Paused => "it is paused, and so cannot shut down",
+        _ => return None,
+    })
+}
