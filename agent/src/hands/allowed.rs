@@ -6,15 +6,18 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use peerage_proto::guests::Source;
 use peerage_proto::hands::Followed;
 use serde::Deserialize;
 
 use super::dns::Hook;
 use super::following::Follow;
+use super::guests::{Engines, Wish};
 use super::listening::Port;
 use super::mounting::Mounts;
 use super::running::Command;
 use super::webroot::Webroots;
+use crate::engines::Site;
 
 /// Where it stands, unless `peerage hands` is told otherwise.
 pub const FILE: &str = "/etc/peerage/hands.toml";
@@ -42,6 +45,8 @@ pub(super) struct Allowed {
     webroot: Webroots,
     #[serde(default, rename = "dns")]
     hooks: BTreeMap<String, Hook>,
+    #[serde(default, rename = "guests")]
+    engines: Engines,
     /// The file itself, for messages.
     #[serde(skip)]
     source: PathBuf,
@@ -106,6 +111,9 @@ impl Allowed {
                 return Err(wrong(&format_args!("is wrong in [dns.{name}]: it {fault}")));
             }
         }
+        if let Some(fault) = said.engines.fault() {
+            return Err(wrong(&format_args!("is wrong in [guests]: it {fault}")));
+        }
         let of_hooks =
             said.hooks.iter().flat_map(|(name, hook)| hook.commands().map(move |one| (name, one)));
         let of_sections =
@@ -150,6 +158,16 @@ impl Allowed {
                 self.source.display()
             )
         })
+    }
+
+    /// A listed engine, or words that say how to list it. It may block.
+    pub(super) fn engine(
+        &self,
+        wish: Wish,
+        source: Source,
+        place: Option<&Path>,
+    ) -> Result<Site, String> {
+        self.engines.site(wish, source, place, &self.source)
     }
 
     /// A listed webroot, or words that say how to list it.

@@ -3,7 +3,8 @@
 //! The agent is a user without rights. It asks `peerage hands`, a process of root that writes files and mounts
 //! storages in listed folders, and runs listed commands. What is listed stands in a file of this host that only root
 //! writes ([`FILE`]). Settings name folders and commands, and never bring any: whoever may write settings is not
-//! root on a node by that. For certificates it also deploys files, opens port 80 and runs DNS hooks.
+//! root on a node by that. For certificates it also deploys files, opens port 80 and runs DNS hooks. For
+//! guests it talks with listed engines.
 
 mod allowed;
 mod asking;
@@ -12,6 +13,7 @@ mod deploying;
 mod dns;
 mod folders;
 mod following;
+mod guests;
 mod listening;
 mod mounting;
 mod probing;
@@ -23,6 +25,6 @@ mod webroot;
 mod writing;
 
 pub use allowed::FILE;
-pub use asking::Hands;
+pub use asking::{Hands, Reports};
 pub use probing::{PROBE, probe_here};
 pub use serving::{Options, serve};

@@ -11,6 +11,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use futures_util::FutureExt as _;
+use peerage_proto::guests::Source;
 use peerage_proto::hands::{Answer, NewFile, REQUEST_BYTES_MAX, Request};
 use rustix::fs::Mode;
 use rustix::process::umask;
@@ -22,10 +24,12 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::allowed::Allowed;
+use super::guests::{self, Wish};
 use super::mounting::{Mounted, set_up};
 use super::running::{self, Command, With, run};
 use super::writing::Draft;
 use super::{deploying, listening, webroot};
+use crate::engines::Site;
 
 /// After how long without a request the process ends, where systemd starts it again for the next one.
 const IDLE: Duration = Duration::from_secs(30);
@@ -133,6 +137,19 @@ impl Work {
     /// Answers one request.
     pub(super) async fn answer(self: Arc<Self>, mut stream: UnixStream) {
         let outcome = match read(&mut stream).await {
+            Ok(Request::Guests { source, place }) => {
+                let engine = || self.engine(Wish::List, source, place.clone());
+                match engine().await {
+                    Ok(site) => {
+                        return guests::report(&site, &mut stream, || {
+                            engine().map(|it| it.is_ok())
+                        })
+                        .await;
+                    }
+                    // The agent shows this, and asks again and again, so it is not logged.
+                    Err(why) => Ok(Answer::Failed(why)),
+                }
+            }
             Ok(request) => self.carry_out(request, &stream).await,
             Err(why) => Err(why),
         };
@@ -234,8 +251,28 @@ impl Work {
                 }
                 hook.change(&change).await?
             }
+            Request::Power { order, place } => {
+                let site = self.engine(Wish::Power, order.source, place).await?;
+                return Ok(Answer::Taken(guests::power(&site, &order).await));
+            }
+            Request::Guests { .. } => {
+                return Err("a list of guests has more than one answer".to_owned());
+            }
         };
         Ok(Answer::Done { changed })
+    }
+
+    /// An engine, if the file lists it now.
+    async fn engine(
+        &self,
+        wish: Wish,
+        source: Source,
+        place: Option<PathBuf>,
+    ) -> Result<Site, String> {
+        let file = self.file.clone();
+        let site =
+            spawn_blocking(move || Allowed::read(&file)?.engine(wish, source, place.as_deref()));
+        site.await.map_err(|error| error.to_string())?
     }
 
     /// Makes a file say something, if the command that judges it agrees. Answers with whether it was another one.
