@@ -8,7 +8,7 @@
 #     install -o prometheus -m 600 /dev/stdin /etc/prometheus/peerage.token
 #
 # The dashboard grafana.json shows what is scraped;
-# `peerage_members{state="down"} > 0` and `peerage_notices > 0` are good first alerts.
+# `peerage_members_failed > 0` and `peerage_notices > 0` are good first alerts.
 scrape_configs:
   - job_name: peerage
     scheme: https

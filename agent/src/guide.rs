@@ -25,6 +25,7 @@ topics![
     "using-settings",
     "notifications",
     "certificates",
+    "guests",
     "rights",
     "when-something-fails",
     "monitoring",

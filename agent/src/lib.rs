@@ -5,7 +5,8 @@
 //! [`notices`] stand on them; [`membership`] carries between them while the node belongs to a Data
 //! Center; [`backup`] reads what was kept of one; [`node`] takes it in and out, and [`door`] says who gets
 //! past it; [`apply`] brings the settings to the programs of the host, and [`hands`] do for it what takes root;
-//! [`certs`] gets certificates, with [`acme`] and [`challenges`];
+//! [`certs`] gets certificates, with [`acme`] and [`challenges`]; [`guests`] knows the VMs and containers of all nodes, those
+//! of this host from its [`engines`];
 //! [`api`] is what can be asked of the node, [`http`] and [`cli`] how; [`monitoring`] tells other systems how it
 //! is doing; [`guide`] is what people read about it; [`daemon`] puts it all together, and [`demo`] shows it.
 
@@ -21,8 +22,10 @@ pub mod cli;
 pub mod daemon;
 pub mod demo;
 pub mod door;
+pub mod engines;
 pub mod feed;
 mod formats;
+pub mod guests;
 pub mod guide;
 pub mod hands;
 pub mod host;

@@ -12,6 +12,7 @@ use super::{Answer, Form, Reply, Serve, admit_operation};
 use crate::access::SignIn;
 use crate::apply::Programs;
 use crate::certs::{Certs, WebCertificate};
+use crate::guests::Guests;
 use crate::host::links::LinksHandle;
 use crate::node::Node;
 
@@ -31,6 +32,7 @@ pub struct Agent {
     /// What brings the settings to the programs of this host.
     pub(super) programs: Programs,
     pub(super) certs: Certs,
+    pub(super) guests: Guests,
     /// The turns for lists that are gathered from all members.
     pub(super) gathering: Arc<Semaphore>,
     /// The turns for backups.
@@ -63,10 +65,11 @@ impl Agent {
         web: WebStanding,
         programs: Programs,
         certs: Certs,
+        guests: Guests,
     ) -> Self {
         let gathering = Arc::new(Semaphore::new(GATHERED_MAX));
         let backing_up = Arc::new(Semaphore::new(BACKUPS_AT_ONCE));
-        Self { node, links, sign_in, web, programs, certs, gathering, backing_up }
+        Self { node, links, sign_in, web, programs, certs, guests, gathering, backing_up }
     }
 
     /// The id of this node.

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use http_body_util::{BodyExt as _, Empty, Limited};
+use http_body_util::{BodyExt as _, Empty, Full, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1;
-use hyper::header::HOST;
+use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use peerage_proto::access::{CallHead, Caller, Forwarded};
@@ -23,6 +23,7 @@ use peerage_proto::id::NodeId;
 use peerage_proto::wire::{StreamCode, StreamKind};
 use quinn::{RecvStream, SendStream};
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::io::Join;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -36,6 +37,9 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(2);
 
 /// How often it is looked whether a node that works on a call still answers.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// How long the rest of an answer may take, once it has begun.
+const BODY_WITHIN: Duration = Duration::from_secs(10);
 
 /// How many members are asked at once for one list.
 const ASKED_AT_ONCE: usize = 32;
@@ -94,6 +98,33 @@ impl There {
         };
         Ok(response)
     }
+
+    /// Asks for an operation with a body, at this path of the api.
+    ///
+    /// # Errors
+    /// The node's own error; or as [`ask`](Self::ask).
+    pub(super) async fn post<T: DeserializeOwned>(self, path: &str, body: &Value) -> Answer<T> {
+        let name = self.node.name.clone();
+        let failed = |code, error: &dyn Display| {
+            ApiError::new(code, format!("the answer of {name} cannot be read: {error}"))
+        };
+        let request = Request::post(format!("{ROOT}{path}"))
+            .header(HOST, "localhost")
+            .header(CONTENT_TYPE, "application/json");
+        let request = request.body(Full::<Bytes>::from(body.to_string()));
+        let (head, body) = self
+            .ask(request.map_err(|error| failed(ErrorCode::Internal, &error))?)
+            .await?
+            .into_parts();
+        let body = timeout(BODY_WITHIN, Limited::new(body, LIST_BYTES_MAX).collect()).await;
+        let body = body.map_err(|late| failed(ErrorCode::NodeUnreachable, &late))?;
+        let body = body.map_err(|error| failed(ErrorCode::NodeUnreachable, &error))?.to_bytes();
+        let unreadable = |error: serde_json::Error| failed(ErrorCode::Failed, &error);
+        match head.status.is_success() {
+            true => serde_json::from_slice(&body).map_err(unreadable),
+            false => Err(serde_json::from_slice(&body).unwrap_or_else(unreadable)),
+        }
+    }
 }
 
 impl OtherNode {
@@ -117,7 +148,7 @@ impl Agent {
     /// There is no such node, or it is no member any more.
     pub fn named(&self, node: &str) -> Answer<Target> {
         let Some(membership) = self.node.membership() else {
-            let own = self.node.name().eq_ignore_ascii_case(node);
+            let own = self.node.name().eq_ignore_ascii_case(node) || self.id() == node;
             return if own {
                 Ok(Target::Here)
             } else {
@@ -164,6 +195,13 @@ impl Agent {
             }
             Ok(Err(Untaken::Failed)) | Err(_) => Err(self.unanswered(id, name)),
         }
+    }
+
+    /// As [`call`](Self::call), for a member by its id.
+    pub(super) async fn reach(&self, caller: &Caller, id: NodeId) -> Answer<There> {
+        let membership = member(&self.node)?;
+        let (name, mesh) = (membership.roster().name_of(&id), membership.mesh.clone());
+        self.call(caller, OtherNode { name, id, mesh }).await
     }
 
     /// What the other members that are wanted list at this path of the api, for the same caller, each thing

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use peerage_proto::access::Caller;
 use peerage_proto::address::Address;
 use peerage_proto::api::members::{Lag, ListLag, ListMembers, Member, MemberState};
+use peerage_proto::guests::Marks;
 use peerage_proto::id::NodeId;
 use peerage_proto::isolation::Sight;
 use peerage_proto::liveness::{self, State};
@@ -66,6 +67,7 @@ struct View<'a> {
     digest: String,
     objections: Objections,
     sight: Sight,
+    marks: Arc<Marks>,
 }
 
 impl<'a> View<'a> {
@@ -81,6 +83,7 @@ impl<'a> View<'a> {
             digest: membership.replica.progress().borrow().digest.clone(),
             objections: membership.objections.clone(),
             sight: membership.horizon.sight(),
+            marks: membership.marks(),
         })
     }
 
@@ -114,6 +117,13 @@ impl<'a> View<'a> {
             accepted: true,
             unaccepted: None,
             unconfirmed: member.asked_out().map(|asked| asked.in_words(&self.roster)),
+            tags: self.marks.tags_of_node(&member.id).to_vec(),
+            maintenance: self
+                .marks
+                .maintenance(&member.id)
+                .filter(|_| member.is_current())
+                .cloned(),
+            guests: None,
         };
         let unaccepted = self.roster.why_unaccepted(member);
         let blank = Member { accepted: unaccepted.is_none(), unaccepted, ..blank };
@@ -171,6 +181,7 @@ impl<'a> View<'a> {
             uptime_s: Some(self.node.now().mono.as_secs()),
             load: self.own.load1,
             cpus: self.own.cpus,
+            guests: self.own.guests,
             memory_bytes: self.own.mem_total_bytes,
             memory_used_bytes: self.own.mem_used_bytes,
             vitals_age_s: Some(0.0),
@@ -239,6 +250,7 @@ impl<'a> View<'a> {
             uptime_s: vitals.filter(|_| alive).and_then(|v| v.uptime_s(now.wall_ms)),
             load: vitals.and_then(|v| v.load1),
             cpus: vitals.and_then(|v| v.cpus),
+            guests: vitals.and_then(|v| v.guests),
             memory_bytes: vitals.and_then(|v| v.mem_total_bytes),
             memory_used_bytes: vitals.and_then(|v| v.mem_used_bytes),
             vitals_age_s: vital.map(|vital| vital.age().as_secs_f64()),
@@ -287,7 +299,7 @@ pub(super) fn host_in_url(address: &Address) -> String {
 
 /// The state in the terms of the api's contract. A member whose agent said goodbye still belongs:
 /// it is down.
-fn shown(state: State) -> MemberState {
+pub(super) fn shown(state: State) -> MemberState {
     match state {
         State::Alive => MemberState::Alive,
         // The roster names an unknown member, but nothing was heard of it yet; that lasts a few

@@ -18,6 +18,7 @@ mod effects;
 mod failure;
 mod fitting;
 mod going_back;
+mod guests;
 mod invites;
 mod kept;
 mod links;

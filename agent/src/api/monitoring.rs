@@ -1,14 +1,17 @@
 //! What monitoring asks of this node: whether it is ready, and its figures.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_proto::api::members::Member;
 use peerage_proto::api::node::Status;
+use peerage_proto::guests::Inventory;
 use peerage_proto::notice::NoticeKind;
 use tokio::time::timeout;
 
 use super::{Agent, Answer, WebStanding, members, status};
 use crate::apply::{ConsumerCounts, Counts, NotifyCounts};
+use crate::guests::PowerCounts;
 use crate::mesh::Totals;
 
 /// How long the settings may take to answer before the node counts as not ready.
@@ -49,6 +52,10 @@ pub struct Figures {
     pub certificate_expires_ms: Option<u64>,
     /// The same for each certificate of the settings that this node has, by name.
     pub certificates: Vec<(String, u64)>,
+    /// Its guests and engines.
+    pub guests: Arc<Inventory>,
+    /// How often its guests were started and stopped.
+    pub power: PowerCounts,
 }
 
 impl Agent {
@@ -91,6 +98,8 @@ impl Agent {
         let certificates = certificates.collect();
         Ok(Figures {
             certificates,
+            guests: self.guests.inventory(),
+            power: self.guests.power.counts(),
             status: status::status(self, &members).await?,
             members,
             mesh: self.node.mesh().totals(),

@@ -13,6 +13,7 @@ use crate::replica::Progress;
 pub struct News {
     node: Arc<Node>,
     happenings: watch::Receiver<u64>,
+    guests: watch::Receiver<u64>,
     memberships: watch::Receiver<Option<Arc<Membership>>>,
     /// What is on this node's disk; `None` where it is in no Data Center.
     held: Option<watch::Receiver<Progress>>,
@@ -21,23 +22,24 @@ pub struct News {
 impl Agent {
     /// What changes from now on.
     pub fn news(&self) -> News {
-        News::of(self.node.clone())
+        News::of(self.node.clone(), self.guests.news())
     }
 
     /// A text that differs after each change of what pages show: of the settings, of who belongs, of who is
-    /// alive, of who may do what. It does not tell what nodes measure all the time, such as their load.
+    /// alive, of who may do what, of guests. It does not tell what nodes measure all the time, such as their load.
     pub fn edition(&self) -> String {
         let held = self.node.membership().map(|m| m.replica.progress().borrow().digest.clone());
         let held = held.as_deref().unwrap_or("-");
-        format!("{}-{}-{held}", self.node.boot(), self.node.happenings().count())
+        let guests = *self.guests.news().borrow();
+        format!("{}-{}-{guests}-{held}", self.node.boot(), self.node.happenings().count())
     }
 }
 
 impl News {
-    fn of(node: Arc<Node>) -> Self {
+    fn of(node: Arc<Node>, guests: watch::Receiver<u64>) -> Self {
         let (happenings, mut memberships) = (node.happenings().grown(), node.memberships());
         let held = memberships.borrow_and_update().as_ref().map(|m| m.replica.progress());
-        Self { node, happenings, memberships, held }
+        Self { node, happenings, guests, memberships, held }
     }
 
     /// Returns after the next change.
@@ -50,6 +52,7 @@ impl News {
         };
         let goes_on = tokio::select! {
             told = self.happenings.changed() => told.is_ok(),
+            told = self.guests.changed() => told.is_ok(),
             turned = self.memberships.changed() => {
                 let _ = turned;
                 false
@@ -58,7 +61,7 @@ impl News {
         };
         if !goes_on {
             // The node is in another Data Center now, or in none.
-            *self = Self::of(self.node.clone());
+            *self = Self::of(self.node.clone(), self.guests.clone());
         }
     }
 }

@@ -11,7 +11,8 @@ use peerage_proto::api::effects::Use;
 use peerage_proto::id::{DataCenterId, NodeId};
 use peerage_proto::notice::{NoticeKind, State};
 use peerage_proto::notify::{
-    Dispatch, EventId, Letter, Notification, Outbox, Step, Witness, ranked,
+    Dispatch, EventId, Letter, Notification, Outbox, Step, Witness, is_expected_in_maintenance,
+    ranked,
 };
 use peerage_proto::replica::{Path, Replica};
 use peerage_proto::settings::is_for;
@@ -182,6 +183,13 @@ impl Notifier {
 
     async fn see(&mut self, Numbered { thing: event, at_ms, .. }: Numbered<Happening>) {
         let Happening { kind, node, message, data } = &event;
+        let membership = &self.courier.membership;
+        let about = node.as_deref().and_then(|name| Some(membership.roster().holder_of(name)?.id));
+        if about.is_some_and(|node| membership.marks().maintenance(&node).is_some())
+            && is_expected_in_maintenance(kind, data)
+        {
+            return;
+        }
         let Some(seen) = self.witness.see(kind, node.as_deref(), message, data, at_ms) else {
             return;
         };

@@ -8,12 +8,14 @@ use serde_json::{Value, json};
 
 use super::table::Table;
 use super::text::or_unknown;
-use super::{Client, Console, Outcome};
+use super::{Client, Console, Outcome, members};
 
 /// Print the hosts of the Data Center with their addresses, for other tools.
 #[derive(Debug, Args)]
 pub struct InventoryArgs {
-    /// As Ansible reads it: with a group for each state, such as peerage_alive
+    /// Which hosts: terms such as tag:rack1 state:alive
+    target: Vec<String>,
+    /// As Ansible reads it: with a group for each state and each tag, such as peerage_alive and peerage_tag_rack1
     #[arg(long)]
     ansible: bool,
 }
@@ -23,10 +25,12 @@ pub(super) async fn inventory(
     client: &Client,
     console: &mut Console,
 ) -> Outcome {
+    let target = members::target(&args.target)?;
     let members = console.attend("asking the agent", client.call(&ListMembers {})).await?;
     let belongs =
         |member: &&Member| !matches!(member.state, MemberState::Left | MemberState::Removed);
-    let members: Vec<&Member> = members.iter().filter(belongs).collect();
+    let members: Vec<&Member> =
+        members.iter().filter(belongs).filter(|it| target.picks(*it)).collect();
     if args.ansible {
         return console.json(&for_ansible(&members));
     }
@@ -52,6 +56,11 @@ fn for_ansible(members: &[&Member]) -> Value {
     for member in members {
         let state = member.state.word();
         groups.entry(format!("peerage_{state}")).or_default().push(&member.name);
+        for tag in &member.tags {
+            // The name of a group has only letters, digits and underscores.
+            let group = format!("peerage_tag_{}", tag.replace(['-', '+', '.'], "_"));
+            groups.entry(group).or_default().push(&member.name);
+        }
         let mut of_host = json!({"peerage_id": member.id, "peerage_state": state});
         if let Some(address) = address(member) {
             of_host["ansible_host"] = address.into();

@@ -9,6 +9,7 @@ use peerage_proto::api::members::{
 };
 use peerage_proto::api::node::RenameDataCenter;
 use peerage_proto::api::secrets::ListExposed;
+use peerage_proto::api::target::Target;
 use peerage_proto::api::{ApiError, ErrorCode};
 use tokio::time::{sleep, timeout};
 
@@ -41,6 +42,8 @@ const ID_MIN: usize = 4;
 pub struct MembersArgs {
     #[command(subcommand)]
     command: Option<MembersCommand>,
+    /// Which members: terms such as tag:rack1 state:down name:pve-*
+    target: Vec<String>,
     /// Go on, and print the list again whenever it changes
     #[arg(long)]
     watch: bool,
@@ -72,14 +75,32 @@ pub(super) async fn members(args: MembersArgs, client: &Client, console: &mut Co
         }
         None => {}
     }
-    let members = console.attend("asking the agent", client.call(&ListMembers {})).await?;
+    let target = target(&args.target)?;
+    let mut members = console.attend("asking the agent", client.call(&ListMembers {})).await?;
+    let is_standalone = members.is_empty();
+    members.retain(|member| target.picks(member));
     if args.watch {
-        return watch(members, client, console).await;
+        return watch(members, &target, client, console).await;
     }
     if console.wants_json() {
         return console.json(&members);
     }
-    show(&members, console)
+    if is_standalone {
+        console.say("no members: this node is standalone");
+        return Ok(());
+    }
+    console.table(&table(&members))
+}
+
+/// Reads a choice of members. Each term has a key, so that a misspelt command is not taken for one.
+pub(super) fn target(words: &[String]) -> Result<Target, ApiError> {
+    let text = words.join(" ");
+    match Target::of_nodes(&text) {
+        Ok(target) if words.is_empty() || target.is_explicit() => Ok(target),
+        Ok(_) => Err(format!("{text:?} is no target such as tag:rack1 or name:pve-*")),
+        Err(why) => Err(why),
+    }
+    .map_err(|why| ApiError::new(ErrorCode::BadRequest, why))
 }
 
 async fn accept(node: String, client: &Client, console: &mut Console) -> Outcome {
@@ -93,14 +114,6 @@ async fn accept(node: String, client: &Client, console: &mut Console) -> Outcome
     Ok(())
 }
 
-fn show(members: &[Member], console: &mut Console) -> Outcome {
-    if members.is_empty() {
-        console.say("no members: this node is standalone");
-        return Ok(());
-    }
-    console.table(&table(members))
-}
-
 fn table(members: &[Member]) -> Table {
     let mut table = Table::new(&["NAME", "STATE", "PATH", "SEEN", "VERSION", "MESSAGE"]);
     for member in members {
@@ -110,10 +123,17 @@ fn table(members: &[Member]) -> Table {
             &path(member),
             &member.seen_s.map_or(UNKNOWN.to_owned(), age),
             or_unknown(member.version.as_deref()),
-            member.message.as_deref().unwrap_or(""),
+            &message(member),
         ]);
     }
     table
+}
+
+/// What is to be said of a member. That it is in maintenance comes first.
+fn message(member: &Member) -> String {
+    let maintenance =
+        member.maintenance.iter().map(|it| format!("in maintenance ({})", it.phase.word()));
+    maintenance.chain(member.message.clone()).collect::<Vec<_>>().join("; ")
 }
 
 /// How a member is reached, with the link in use and the round trip where they are known.
@@ -125,7 +145,12 @@ fn path(member: &Member) -> String {
 }
 
 /// Prints the list anew whenever something in it changes that does not change by itself.
-async fn watch(mut members: Vec<Member>, client: &Client, console: &mut Console) -> Outcome {
+async fn watch(
+    mut members: Vec<Member>,
+    target: &Target,
+    client: &Client,
+    console: &mut Console,
+) -> Outcome {
     let mut shown = None;
     // A person is shown the ages as they grow; a program is told of changes only.
     let ages_too = console.shows_to_a_person() && !console.wants_json();
@@ -138,7 +163,7 @@ async fn watch(mut members: Vec<Member>, client: &Client, console: &mut Console)
                 console.json_line(&members)?;
             } else {
                 console.clear_screen()?;
-                show(&members, console)?;
+                console.table(&table(&members))?;
             }
             shown = Some(fresh);
         }
@@ -149,6 +174,7 @@ async fn watch(mut members: Vec<Member>, client: &Client, console: &mut Console)
             Err(error) if may_pass(&error) => again(ask, console).await?,
             answer => answer?,
         };
+        members.retain(|member| target.picks(member));
     }
 }
 
@@ -215,11 +241,11 @@ impl News {
 }
 
 /// What of the members is worth telling.
-fn worth_telling(members: &[Member]) -> Vec<[String; 7]> {
+fn worth_telling(members: &[Member]) -> Vec<[String; 8]> {
     let row = |member: &Member| {
-        let Member { id, name, state, path, link, version, message, .. } = member.clone();
-        let [link, version, message] = [link, version, message].map(Option::unwrap_or_default);
-        [id, name, state.to_string(), path, link, version, message]
+        let Member { id, name, state, path, link, version, tags, .. } = member.clone();
+        let [link, version] = [link, version].map(Option::unwrap_or_default);
+        [id, name, state.to_string(), path, link, version, message(member), tags.join(",")]
     };
     members.iter().map(row).collect()
 }

@@ -19,6 +19,7 @@ mod events;
 mod follow;
 mod grant;
 mod group;
+mod guests;
 mod guide;
 mod hands;
 mod inspect;
@@ -124,6 +125,18 @@ pub enum Command {
     Status,
     /// List the members of the Data Center
     Members(members::MembersArgs),
+    /// Show the Data Center with its nodes and their guests
+    Tree(guests::tree::TreeArgs),
+    /// List the VMs and containers of all nodes
+    Guests(guests::list::GuestsArgs),
+    /// Show, start, stop and tag guests
+    #[command(subcommand, after_help = guests::guest::EXAMPLES)]
+    Guest(guests::guest::GuestCommand),
+    /// Find the node or the guest that has an address or a name
+    WhoHas(guests::list::WhoHasArgs),
+    /// Put a node into maintenance and take it out again; tag nodes
+    #[command(subcommand)]
+    Node(guests::node::NodeCommand),
     /// Print the hosts with their addresses, for other tools such as Ansible
     Inventory(inventory::InventoryArgs),
     /// Tell where this node and the others are reached
@@ -241,6 +254,11 @@ pub async fn run(
         Command::Meet(args) => meet::meet(args, &client, console).await,
         Command::Status => status::status(&client, console).await,
         Command::Members(args) => members::members(args, &client, console).await,
+        Command::Tree(args) => guests::tree::tree(args, &client, console).await,
+        Command::Guests(args) => guests::list::guests(args, &client, console).await,
+        Command::Guest(command) => guests::guest::run(command, &client, console).await,
+        Command::WhoHas(args) => guests::list::who_has(args, &client, console).await,
+        Command::Node(command) => guests::node::run(command, &client, console).await,
         Command::Inventory(args) => inventory::inventory(args, &client, console).await,
         Command::Links(args) => links::links(args, &client, console).await,
         Command::Reachability(args) => reachability::reachability(args, &client, console).await,

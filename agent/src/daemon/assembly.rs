@@ -74,6 +74,8 @@ pub struct Assembled {
     pub dispatches: mpsc::Receiver<Message>,
     /// The sessions of members that want challenges of a CA answered.
     pub challenges: mpsc::Receiver<Session>,
+    /// The questions of members about guests.
+    pub inquiries: mpsc::Receiver<Session>,
     /// Receives the cause when its disk fails for good.
     pub breaks: mpsc::Receiver<Arc<str>>,
 }
@@ -120,6 +122,7 @@ pub async fn assemble(ground: Ground) -> anyhow::Result<Assembled> {
     let calls = Calls::new(router.sessions(StreamKind::Call, CALLS_MAX));
     let dispatches = router.messages(StreamKind::Notify, MESSAGES_MAX);
     let challenges = router.sessions(StreamKind::Challenge, CALLS_MAX);
+    let inquiries = router.sessions(StreamKind::Guests, MESSAGES_MAX);
     let known = membership.subscribe();
     let lookup = move |peer| {
         let roster = known.borrow().as_ref().map(|membership| membership.roster());
@@ -154,7 +157,7 @@ pub async fn assemble(ground: Ground) -> anyhow::Result<Assembled> {
     tokio::spawn(serve_joiners(node.clone(), clock, bind, joiners));
     tokio::spawn(watch_disk(store.clone(), node.notices().clone()));
     tokio::spawn(check_journal(store, node.notices().clone()));
-    Ok(Assembled { node, calls, dispatches, challenges, breaks })
+    Ok(Assembled { node, calls, dispatches, challenges, inquiries, breaks })
 }
 
 /// The number of this start: higher than all before, also where the disk was rolled back.

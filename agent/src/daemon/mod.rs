@@ -30,6 +30,7 @@ use crate::cli::Backups;
 use crate::daemon::again::{again, with_token};
 use crate::daemon::signals::{Reload, Signals};
 use crate::door::unattended;
+use crate::guests::Guests;
 use crate::hands::Hands;
 use crate::host::clock::Clock;
 use crate::host::config::{self, Config, JoinSource, WebConfig};
@@ -129,7 +130,8 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
         image,
         key_place: Some(KeyPlace { folder: config.data_dir.clone(), replaced }),
     };
-    let Assembled { node, calls, dispatches, challenges, mut breaks } = assemble(ground).await?;
+    let Assembled { node, calls, dispatches, challenges, inquiries, mut breaks } =
+        assemble(ground).await?;
     let shutdown = CancellationToken::new();
     let rights = Rights::new(node.clone(), config.group, GROUPS.into());
     let sign_in = SignIn::new(node.clone(), rights);
@@ -141,8 +143,11 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
     let hands = Hands::at(config.hands);
     let certs =
         certs::Certs::spawn(node.clone(), hands.clone(), &config.data_dir, certificate, challenges);
+    let guests =
+        Guests::spawn(node.clone(), config.guests, hands.clone(), &config.data_dir, inquiries);
     let programs = Programs::new(config.mirror, config.credentials, hands, &config.data_dir);
-    let agent = Agent::new(node.clone(), links, sign_in, standing, programs.clone(), certs);
+    let agent =
+        Agent::new(node.clone(), links, sign_in, standing, programs.clone(), certs, guests.clone());
     programs.keep(&node, agent.sign_in().rights(), monitoring::meter(agent.clone()), dispatches);
     let pages =
         web::pages(agent.clone()).merge(monitoring::routes(agent.clone(), config.web.metrics_open));
@@ -186,6 +191,7 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
         supervision::stopping();
     }
     supervised.abort();
+    guests.stop().await;
     node.stop().await;
     shutdown.cancel();
     let _ = serving.await;

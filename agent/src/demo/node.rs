@@ -63,7 +63,10 @@ impl Node {
         fs::create_dir_all(&self.home)?;
         // A configuration of its own, so that the host's does not count, and nothing is asked of its root.
         let config = self.home.join("peerage.toml");
-        fs::write(&config, format!("hands = {:?}\n", self.home.join("hands.sock")))?;
+        fs::write(
+            &config,
+            format!("hands = {:?}\nguests = \"off\"\n", self.home.join("hands.sock")),
+        )?;
         let log = File::options().create(true).append(true).open(self.log())?;
         let mut command = Command::new(std::env::current_exe()?);
         for (variable, _) in std::env::vars_os() {

@@ -39,6 +39,7 @@ pub mod vitals;
 
 use std::sync::Arc;
 
+use peerage_proto::guests::Marks;
 use peerage_proto::id::{DataCenterId, NodeId};
 use peerage_proto::roster::Roster;
 use peerage_proto::wire::Hello;
@@ -132,6 +133,11 @@ impl Membership {
     /// The members, as of the last commit.
     pub fn roster(&self) -> Arc<Roster> {
         self.members.roster()
+    }
+
+    /// The tags and the maintenances, as of the last commit.
+    pub fn marks(&self) -> Arc<Marks> {
+        self.members.views().borrow().marks.clone()
     }
 
     /// What this node says first to a peer; the clock in it is not set.

@@ -7,6 +7,7 @@
 use std::fmt::Write;
 
 use peerage_proto::api::members::{Member, MemberState};
+use peerage_proto::guests::{Health, State};
 use peerage_proto::metrics;
 use peerage_proto::notice::NoticeKind;
 
@@ -83,6 +84,30 @@ pub const METRICS: &[Metric] = &[
                 .map(|state| labelled(state.word(), count(f, |m| m.state == *state)))
                 .collect()
         },
+    ),
+    gauge("peerage_members_failed", None, "Members that are down, and not in maintenance.", |f| {
+        one(count(f, |m| m.state == MemberState::Down && m.maintenance.is_none()))
+    }),
+    gauge("peerage_members_in_maintenance", None, "Members that are in maintenance.", |f| {
+        one(count(f, |m| m.maintenance.is_some()))
+    }),
+    gauge("peerage_guests", Some("state"), "The guests of this node by their state.", |f| {
+        let count = |state| f.guests.guests.iter().filter(|guest| guest.state == state).count();
+        State::ALL.map(|state| labelled(state.word(), count(state))).into()
+    }),
+    gauge("peerage_engines", Some("health"), "The engines of this node by how they answer.", |f| {
+        let count = |health| f.guests.sources.iter().filter(|it| it.health == health).count();
+        Health::ALL.map(|health| labelled(health.word(), count(health))).into()
+    }),
+    counter(
+        "peerage_guest_actions_total",
+        "Starts, stops and other actions that were done to guests of this node.",
+        |f| one(f.power.done),
+    ),
+    counter(
+        "peerage_guest_actions_failed_total",
+        "Such actions that failed, or were refused.",
+        |f| one(f.power.failed),
     ),
     gauge(
         "peerage_member_round_trip_seconds",

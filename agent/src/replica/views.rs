@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use peerage_proto::access::Access;
 use peerage_proto::certs::Catalog;
+use peerage_proto::guests::Marks;
 use peerage_proto::replica::{Path, Replica};
 use peerage_proto::roster::Roster;
 use peerage_proto::secrets::{Epochs, is_epoch};
@@ -27,7 +28,11 @@ pub trait View: PartialEq + Sized {
 
 impl View for Roster {
     fn reads(path: &Path) -> bool {
-        path.is_reserved() && !Access::reads(path) && !is_epoch(path) && !Catalog::reads(path)
+        path.is_reserved()
+            && !Access::reads(path)
+            && !is_epoch(path)
+            && !Catalog::reads(path)
+            && !Marks::reads(path)
     }
 
     fn of(replica: &Replica) -> Self {
@@ -81,6 +86,20 @@ impl View for Catalog {
     }
 }
 
+impl View for Marks {
+    fn reads(path: &Path) -> bool {
+        Self::reads(path)
+    }
+
+    fn of(replica: &Replica) -> Self {
+        Self::of(replica)
+    }
+
+    fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self {
+        self.after(replica, changed.iter().copied())
+    }
+}
+
 /// All views, as of one commit. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Views {
@@ -92,6 +111,8 @@ pub struct Views {
     pub epochs: Arc<Epochs>,
     /// The certificates.
     pub certs: Arc<Catalog>,
+    /// The tags, and the nodes in maintenance.
+    pub marks: Arc<Marks>,
 }
 
 impl Views {
@@ -102,6 +123,7 @@ impl Views {
             access: Arc::new(View::of(replica)),
             epochs: Arc::new(View::of(replica)),
             certs: Arc::new(View::of(replica)),
+            marks: Arc::new(View::of(replica)),
         }
     }
 
@@ -115,7 +137,8 @@ impl Views {
             roster: after(&self.roster, replica, changed.clone()),
             access: after(&self.access, replica, changed.clone()),
             epochs: after(&self.epochs, replica, changed.clone()),
-            certs: after(&self.certs, replica, changed),
+            certs: after(&self.certs, replica, changed.clone()),
+            marks: after(&self.marks, replica, changed),
         }
     }
 
@@ -125,6 +148,7 @@ impl Views {
             && Arc::ptr_eq(&self.access, &before.access)
             && Arc::ptr_eq(&self.epochs, &before.epochs)
             && Arc::ptr_eq(&self.certs, &before.certs)
+            && Arc::ptr_eq(&self.marks, &before.marks)
     }
 }
 

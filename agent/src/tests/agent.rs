@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use peerage_proto::access::{Caller, Process};
 use peerage_proto::api::Operation;
+use peerage_proto::guests::Engine;
 use peerage_proto::identity::Keypair;
 use peerage_proto::isolation::Network;
 use peerage_proto::links::{Link, Priority};
@@ -29,6 +30,8 @@ use crate::apply::Programs;
 use crate::certs::{self, WebCertificate};
 use crate::cli::Terminal;
 use crate::daemon::{Assembled, Ground, assemble};
+use crate::engines::Places;
+use crate::guests::Guests;
 use crate::hands::Hands;
 use crate::host::clock::Clock;
 use crate::host::links::{LinksHandle, Wishes};
@@ -41,6 +44,16 @@ use crate::web;
 
 /// The layer of the configuration that names an agent's link.
 pub(super) const LAYER: &str = "/etc/peerage/peerage.toml";
+
+/// How an agent differs from the others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Variant {
+    Plain,
+    /// It knows no calls through other nodes.
+    Older,
+    /// Its host has the stopped container `web` of LXC.
+    WithGuest,
+}
 
 /// An agent with its socket.
 pub(super) struct Agent {
@@ -66,7 +79,7 @@ impl Agent {
 
     /// Starts an agent on a host whose groups are in the file `groups`.
     pub(super) async fn start_for(groups: PathBuf) -> Self {
-        Self::named("pve-1", groups, true).await
+        Self::named("pve-1", groups, Variant::Plain).await
     }
 
     /// Starts an agent that has founded `lab`.
@@ -85,13 +98,18 @@ impl Agent {
 
     /// Starts another agent, which joins by an invitation of this one. Both see all members alive.
     pub(super) async fn with_member(&self, name: &str) -> Self {
-        self.admit(Self::named(name, PathBuf::new(), true).await).await
+        self.admit(Self::named(name, PathBuf::new(), Variant::Plain).await).await
     }
 
     /// Like [`with_member`](Self::with_member), but the other agent is of a version that knows no calls
     /// through other nodes.
     pub(super) async fn with_older_member(&self, name: &str) -> Self {
-        self.admit(Self::named(name, PathBuf::new(), false).await).await
+        self.admit(Self::named(name, PathBuf::new(), Variant::Older).await).await
+    }
+
+    /// Like [`with_member`](Self::with_member), but the other agent has the stopped guest `lxc:web`.
+    pub(super) async fn with_host_of_guest(&self, name: &str) -> Self {
+        self.admit(Self::named(name, PathBuf::new(), Variant::WithGuest).await).await
     }
 
     async fn admit(&self, joiner: Self) -> Self {
@@ -104,13 +122,13 @@ impl Agent {
         joiner
     }
 
-    async fn named(name: &str, groups: PathBuf, knows_calls: bool) -> Self {
+    async fn named(name: &str, groups: PathBuf, variant: Variant) -> Self {
         let folder = tempfile::tempdir().unwrap();
         // Another user must be able to reach the socket.
         std::fs::set_permissions(folder.path(), PermissionsExt::from_mode(0o755)).unwrap();
         let (replaced, renewals) = mpsc::channel(1);
         let place = KeyPlace { folder: folder.path().to_owned(), replaced };
-        let (Assembled { node, calls, dispatches, challenges, .. }, links, store) =
+        let (Assembled { node, calls, dispatches, challenges, inquiries, .. }, links, store) =
             assembled(name, place).await;
         let rights = Rights::new(node.clone(), "peerage".into(), groups);
         let source = certs::Source::Own(Box::new(|| vec!["localhost".into(), "127.0.0.1".into()]));
@@ -121,6 +139,13 @@ impl Agent {
         let sign_in = SignIn::new(node.clone(), rights);
         let hands = Hands::at(folder.path().join("hands.sock"));
         let programs = Programs::new(None, None, hands.clone(), folder.path());
+        let mut places: Places = Engine::ALL.map(|engine| (engine, None)).into();
+        if variant == Variant::WithGuest {
+            std::fs::create_dir_all(folder.path().join("lxc/web")).unwrap();
+            std::fs::write(folder.path().join("lxc/web/config"), "").unwrap();
+            places.insert(Engine::Lxc, Some(folder.path().join("lxc")));
+        }
+        let guests = Guests::spawn(node.clone(), places, hands.clone(), folder.path(), inquiries);
         let certs = certs::Certs::spawn(
             node.clone(),
             hands,
@@ -128,14 +153,21 @@ impl Agent {
             certificate.clone(),
             challenges,
         );
-        let served =
-            api::Agent::new(node.clone(), links, sign_in, standing, programs.clone(), certs);
+        let served = api::Agent::new(
+            node.clone(),
+            links,
+            sign_in,
+            standing,
+            programs.clone(),
+            certs,
+            guests,
+        );
         let meter = crate::monitoring::meter(served.clone());
         programs.keep(&node, served.sign_in().rights(), meter, dispatches);
         let whole_life = CancellationToken::new();
         let pages = web::pages(served.clone());
         let router = http::router(served.clone(), pages, whole_life.clone());
-        if knows_calls {
+        if variant != Variant::Older {
             tokio::spawn(http::serve_calls(calls, router.clone(), whole_life.clone()));
         } else {
             tokio::spawn(know_no(calls));

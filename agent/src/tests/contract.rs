@@ -62,7 +62,8 @@ where
     api::Agent: api::Serve<O>,
 {
     let what = format!("{} {}", O::METHOD.name(), O::PATH);
-    let (first, second) = Agent::pair().await;
+    let first = Agent::founder().await;
+    let second = first.with_host_of_guest("pve-2").await;
     let examples = Examples::of(&first, &second).await;
     for words in prerequisites(&what) {
         first.do_it(words).await;

@@ -39,6 +39,16 @@ const TAKES: &[(&str, &str, &str, &str)] = &[
     ("POST", "members/{node}/accept", "member.modify", "/nodes/x"),
     ("DELETE", "members/{node}", "member.modify", "/nodes/x"),
     ("GET", "lag", "member.audit", "any"),
+    ("PATCH", "members/{node}/tags", "node.modify", "/nodes/x"),
+    ("POST", "members/{node}/drain", "node.modify", "/nodes/x"),
+    ("POST", "members/{node}/resume", "node.modify", "/nodes/x"),
+    ("GET", "tree", "guest.audit", "any"),
+    ("GET", "guests", "guest.audit", "any"),
+    ("GET", "guest-changes", "guest.audit", "any"),
+    ("GET", "who-has", "guest.audit", "any"),
+    ("GET", "guests/{node}/{engine}/{key}", "guest.audit", "/nodes/x/guests/x"),
+    ("POST", "guests/{node}/{engine}/{key}/power", "guest.power", "/nodes/x/guests/x"),
+    ("PATCH", "guests/{node}/{engine}/{key}/tags", "node.modify", "/nodes/x/guests/x"),
     ("GET", "links", "node.audit", "/nodes/self"),
     ("GET", "links/{node}", "node.audit", "/nodes/x"),
     ("PATCH", "links", "node.modify", "/nodes/self"),
@@ -178,6 +188,7 @@ fn each_operation_takes_what_people_were_told() {
                 Resource::Root => on == "/",
                 Resource::ThisNode => on == "/nodes/self",
                 Resource::Node(_) => on == "/nodes/x",
+                Resource::Guest { .. } => on == "/nodes/x/guests/x",
                 Resource::Setting(_) => on == "/settings/x",
                 Resource::Cert("") => on == "/certs",
                 Resource::Cert(_) => on == "/certs/x",
@@ -239,7 +250,8 @@ async fn the_truth_table_holds_on_the_socket_over_https_and_through_another_node
     for (method, path, verb, on) in TAKES {
         // A stream is asked for in a way that is refused after the rights are.
         let query = match *path {
-            "events" | "watch" => "?nonsense=1",
+            "events" | "watch" | "guest-changes" => "?nonsense=1",
+            "who-has" => "?what=x",
             "access/users/{user}/can" => "?right=settings.audit&path=/",
             _ => "",
         };
@@ -406,6 +418,7 @@ fn groups_file(text: &str) -> (tempfile::TempDir, PathBuf) {
 
 /// A path with a word in place of each field.
 fn filled(path: &str) -> String {
+    let path = path.replace("{engine}", "lxc");
     let words: Vec<&str> =
         path.split('/').map(|word| if word.starts_with('{') { "x" } else { word }).collect();
     words.join("/")

@@ -7,30 +7,24 @@ use peerage_proto::api::Operation;
 use peerage_proto::api::access::ListGrants;
 use peerage_proto::api::certs::ListCerts;
 use peerage_proto::api::events::FollowEvents;
+use peerage_proto::api::guests::GetTree;
 use peerage_proto::api::links::ListReach;
-use peerage_proto::api::members::{ListMembers, Member, MemberState};
+use peerage_proto::api::members::ListMembers;
 use peerage_proto::api::node::RenameDataCenter;
 use peerage_proto::api::settings::ListDocuments;
 
 use super::crest::drawing;
 use super::page::coded;
-use super::state::{class, glyph};
 use super::view::View;
 
 /// Where Join Information is made and listed.
 pub(super) const JOIN_INFORMATION: &str = "/join-information";
 
-/// From how many members on, runs of those that are well are folded in the tree.
-const FOLDED_FROM: usize = 24;
-
-/// The shortest run that is folded.
-const RUN_MIN: usize = 4;
-
 /// How many of the latest acts are shown.
 const ACTS_MAX: usize = 6;
 
 /// The kinds of events that somebody caused, in the words of the events.
-const ACTS: [&str; 12] = [
+const ACTS: [&str; 14] = [
     "settings",
     "access",
     "created",
@@ -43,6 +37,8 @@ const ACTS: [&str; 12] = [
     "unaccepted",
     "backup",
     "restored",
+    "guest-power",
+    "maintenance",
 ];
 
 /// The pages of a Data Center that stand side by side.
@@ -50,6 +46,7 @@ const ACTS: [&str; 12] = [
 pub(super) enum Tab {
     Summary,
     Nodes,
+    Guests,
     Settings,
     Conflicts,
     Certs,
@@ -59,9 +56,10 @@ pub(super) enum Tab {
 }
 
 impl Tab {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Summary,
         Self::Nodes,
+        Self::Guests,
         Self::Settings,
         Self::Conflicts,
         Self::Certs,
@@ -74,6 +72,7 @@ impl Tab {
         match self {
             Self::Summary => "/",
             Self::Nodes => "/nodes",
+            Self::Guests => "/guests",
             Self::Settings => "/settings",
             Self::Conflicts => "/conflicts",
             Self::Certs => "/certs",
@@ -88,6 +87,7 @@ impl Tab {
         match self {
             Self::Summary => words.summary,
             Self::Nodes => words.nodes,
+            Self::Guests => view.words().guests.guests,
             Self::Settings => words.settings,
             Self::Conflicts => words.conflicts,
             Self::Certs => view.words().certs.certs,
@@ -102,6 +102,7 @@ impl Tab {
         match self {
             Self::Summary | Self::Nodes => ListMembers::VERB,
             Self::Settings | Self::Conflicts => ListDocuments::VERB,
+            Self::Guests => GetTree::VERB,
             Self::Certs => ListCerts::VERB,
             Self::Reachability => ListReach::VERB,
             Self::Permissions => ListGrants::VERB,
@@ -114,20 +115,13 @@ impl Tab {
         match self {
             Self::Summary | Self::Nodes => "nodes",
             Self::Settings | Self::Conflicts => "settings",
+            Self::Guests => "guests",
             Self::Certs => "certificates",
             Self::Reachability => "when-something-fails",
             Self::Permissions => "rights",
             Self::Events => "monitoring",
         }
     }
-}
-
-/// A part of the tree.
-enum Branch<'m> {
-    /// One member.
-    Leaf(&'m Member),
-    /// Members that are well, side by side.
-    Run(&'m [&'m Member]),
 }
 
 impl View {
@@ -188,62 +182,6 @@ impl View {
         self.document(&title, "", &body)
     }
 
-    fn tree(&self, current: Option<&str>) -> Markup {
-        let words = &self.words().shell;
-        let members: Vec<&Member> = self.current().collect();
-        let is_here = |member: &Member| current == Some(&member.id);
-        let well = |member: &Member| member.state == MemberState::Alive && !is_here(member);
-        let leaf = |member: &Member| {
-            html! {
-                li data-key=(member.id) {
-                    a href={ "/nodes/" (member.id) } aria-current=[is_here(member).then_some("page")] {
-                        i.g.(class(&member.state)) role="img" aria-label=(self.state_word(&member.state)) {}
-                        span { (member.name) }
-                        @if member.state != MemberState::Alive {
-                            small.(if member.state == MemberState::Down { "bad-t" } else { "warn-t" }) {
-                                (self.state_word(&member.state))
-                            }
-                        }
-                    }
-                }
-            }
-        };
-        html! {
-            nav.tree #tree popover aria-label=(words.tree) {
-                input.js-only type="search" placeholder=(words.filter_tree)
-                    aria-label=(words.filter_tree) data-filters="branches";
-                ul {
-                    li {
-                        a href="/" aria-current=[current.is_none().then_some("page")] {
-                            (drawing("mark", "mark"))
-                            span { (self.datacenter()) }
-                            small { (members.len()) }
-                        }
-                        ul #branches {
-                            @for branch in branches(&members, well) {
-                                @match branch {
-                                    Branch::Leaf(member) => (leaf(member)),
-                                    Branch::Run(run) => {
-                                        li.fold data-key={ "run-" (run[0].id) } {
-                                            details {
-                                                summary {
-                                                    (glyph(&MemberState::Alive))
-                                                    span { (run[0].name) " – " (run[run.len() - 1].name) }
-                                                    small { ((words.alive_more)(run.len())) }
-                                                }
-                                                ul { @for member in run { (leaf(member)) } }
-                                            }
-                                        }
-                                    }
-                                }
-                            }
-                        }
-                    }
-                }
-            }
-        }
-    }
-
     /// What people did last, and who holds it.
     fn activity(&self) -> Markup {
         let words = &self.words().shell;
@@ -290,20 +228,4 @@ impl View {
 /// The time of the day of a time as RFC 3339, to the second.
 pub(super) fn clock(rfc3339: &str) -> &str {
     rfc3339.get(11..19).unwrap_or(rfc3339)
-}
-
-/// The members of the tree, where runs of those that are well are folded if there are many.
-fn branches<'m>(members: &'m [&'m Member], well: impl Fn(&Member) -> bool) -> Vec<Branch<'m>> {
-    if members.len() <= FOLDED_FROM {
-        return members.iter().map(|member| Branch::Leaf(member)).collect();
-    }
-    let runs = members.chunk_by(|a, b| well(a) && well(b));
-    let mut branches = Vec::new();
-    for run in runs {
-        match run.len() {
-            RUN_MIN.. => branches.push(Branch::Run(run)),
-            _ => branches.extend(run.iter().map(|member| Branch::Leaf(member))),
-        }
-    }
-    branches
 }

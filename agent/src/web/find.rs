@@ -1,20 +1,22 @@
-//! What Find has found: nodes and documents.
+//! What Find has found: nodes, guests and documents.
 
 use axum::extract::Query;
 use axum::response::Response;
 use maud::html;
+use peerage_proto::api::guests::ListGuests;
 use peerage_proto::api::settings::ListDocuments;
 use serde::Deserialize;
 use tokio::task::yield_now;
 
 use super::crest::linked;
 use super::filter::Filter;
+use super::guests::found;
 use super::page::short;
 use super::settings::{fits, page_of};
 use super::value::in_line;
 use super::view::View;
 
-/// How many documents are shown.
+/// How many documents are shown, and how many guests.
 const SHOWN_MAX: usize = 50;
 
 #[derive(Debug, Default, Deserialize)]
@@ -34,6 +36,11 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
             filter.fits(text, |_| String::new())
         })
         .collect();
+    let mut guests = match filter.is_empty() {
+        true => Vec::new(),
+        false => view.listed(ListGuests { target: wanted.q.clone() }).await,
+    };
+    guests.truncate(SHOWN_MAX);
     let mut documents = Vec::new();
     // Who may look at no settings finds nodes only.
     let listed = view.ask(ListDocuments::default()).await;
@@ -63,7 +70,7 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
             button.btn { (view.words().nodes.apply) }
         }
         div.stack {
-            @if !wanted.q.is_empty() && nodes.is_empty() && documents.is_empty() {
+            @if !wanted.q.is_empty() && nodes.is_empty() && guests.is_empty() && documents.is_empty() {
                 section.panel.nil { h2 { (words.nothing) } }
             }
             @if !nodes.is_empty() {
@@ -83,6 +90,7 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
                     }
                 }
             }
+            @if !guests.is_empty() { (found(&view, &guests)) }
             @if !documents.is_empty() {
                 section.panel {
                     header { h2 { (words.documents) } }

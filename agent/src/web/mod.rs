@@ -22,6 +22,7 @@ mod effects;
 mod events;
 mod filter;
 mod find;
+mod guests;
 mod guide;
 mod history;
 mod identity;
@@ -49,6 +50,7 @@ mod sign_in;
 mod start;
 mod state;
 mod summary;
+mod tree;
 mod value;
 mod view;
 mod words;
@@ -131,6 +133,7 @@ fn of_data_center(agent: &Agent) -> Router<Agent> {
         .route(datacenter::JOIN_INFORMATION, get(invitations::show).post(invitations::make))
         .route("/join-information/revoke", post(invitations::revoke).get(first))
         .merge(certs::routes())
+        .merge(guests::routes())
         .route_layer(from_fn_with_state(agent.clone(), join_first))
 }
 

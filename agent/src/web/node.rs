@@ -11,10 +11,10 @@ use peerage_proto::api::{ApiError, ErrorCode, HowLong, Operation as _};
 use super::age::size;
 use super::crest::{crest, drawing, hue};
 use super::datacenter::Tab;
-use super::own_links;
 use super::page::{coded, sentence, short};
 use super::summary::happened;
 use super::view::View;
+use super::{guests, own_links};
 
 /// How many of its latest events are shown.
 const EVENTS_MAX: usize = 12;
@@ -27,6 +27,7 @@ pub(super) async fn show(view: View, Path(name): Path<String>) -> Response {
         Ok(member) => member,
         Err(error) => return view.failed(&error),
     };
+    let guests = guests::of_node(&view, member).await;
     let content = html! {
         (plate(&view, member, &buttons(&view, member)))
         div.stack {
@@ -39,6 +40,7 @@ pub(super) async fn show(view: View, Path(name): Path<String>) -> Response {
             }
             div.grid.even {
                 (vitals(&view, member))
+                (guests)
                 (links(&view, member))
                 (held(&view, member))
                 (events(&view, member))
@@ -102,6 +104,7 @@ fn buttons(view: &View, member: &Member) -> Markup {
         @if let Some(web) = member.web.as_ref().filter(|_| !member.is_self && member.state == MemberState::Alive) {
             a.btn href=(web) { (drawing("out", "")) ((words.open_on)(&member.name)) }
         }
+        (guests::to_maintenance(view, member))
         a.btn href=(to("deeds")) { (view.words().deeds.link) }
         @match view.may_not(modifies) {
             Some(why) => (why),

@@ -5,6 +5,7 @@ use axum::response::Response;
 use maud::{Markup, html};
 use peerage_proto::access::{Area, Resource, Verb};
 use peerage_proto::api::members::{Member, MemberState};
+use peerage_proto::api::target::Target;
 use serde::Deserialize;
 
 use super::crest::linked;
@@ -13,8 +14,8 @@ use super::filter::Filter;
 use super::page::{coded, sentence};
 use super::view::View;
 
-/// By what nodes can be filtered.
-const KEYS: [&str; 4] = ["state", "version", "path", "id"];
+/// By what nodes can be filtered, beside the terms of a target.
+const KEYS: [&str; 1] = ["path"];
 
 /// What the URL says.
 #[derive(Debug, Default, Deserialize)]
@@ -28,9 +29,24 @@ pub(super) struct Wanted {
 
 pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
     let words = &view.words().nodes;
-    let filter = Filter::read(&wanted.q, &KEYS);
+    let (own, terms): (Vec<&str>, Vec<&str>) =
+        wanted.q.split_whitespace().partition(|term| term.starts_with("path:"));
+    // The pages show the beginning of an id, and people filter by the beginning of a version.
+    let begun = |term: &&str| {
+        format!(
+            "{term}{}",
+            if term.starts_with("id:") || term.starts_with("version:") { "*" } else { "" }
+        )
+    };
+    let (own, target) =
+        (own.join(" "), Target::of_nodes(&terms.iter().map(begun).collect::<Vec<_>>().join(" ")));
+    let filter = Filter::read(&own, &KEYS);
+    let fits = |member: &Member| {
+        target.as_ref().is_ok_and(|it| it.picks(member))
+            && filter.fits(String::new, |_| member.path.clone())
+    };
     let all = view.members().iter().filter(|m| wanted.former.is_some() || !m.state.is_gone());
-    let fitting: Vec<&Member> = all.clone().filter(|member| fits(&filter, member)).collect();
+    let fitting: Vec<&Member> = all.clone().filter(|member| fits(member)).collect();
     let states = [MemberState::Alive, MemberState::Suspect, MemberState::Down];
     let facts = html! {
         @for state in states {
@@ -55,6 +71,7 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
             @if fitting.is_empty() {
                 div.nil {
                     h2 { (words.none_fits) }
+                    @if let Err(why) = &target { p.soft lang="en" { (sentence(why)) } }
                     a.btn href=(Tab::Nodes.path()) { (words.take_off) }
                 }
             } @else {
@@ -63,16 +80,6 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
         }
     };
     view.tab(Tab::Nodes, &facts, &content).await
-}
-
-fn fits(filter: &Filter<'_>, member: &Member) -> bool {
-    let text = || format!("{} {}", member.name, member.addresses.join(" "));
-    filter.fits(text, |key| match key {
-        "state" => member.state.word().to_owned(),
-        "version" => member.version.clone().unwrap_or_default(),
-        "path" => member.path.clone(),
-        _ => member.id.clone(),
-    })
 }
 
 fn table(view: &View, members: &[&Member]) -> Markup {
@@ -136,8 +143,8 @@ fn row(view: &View, member: &Member, picks: bool) -> Markup {
                     }
                 }
             }
-            td.lead-c { (linked(&member.id, &member.name)) }
-            td { (view.state(&member.state)) }
+            td.lead-c { (linked(&member.id, &member.name)) @for tag in &member.tags { " " span.tag { (tag) } } }
+            td { (view.state(&member.state)) @if member.maintenance.is_some() { " " span.tag { (view.words().guests.maintenance) } } }
             td.num data-th=(words.heard) {
                 @if let Some(seen_s) = member.seen_s.filter(|_| !member.is_self) { (view.age(seen_s)) }
             }

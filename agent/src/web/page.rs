@@ -5,6 +5,7 @@ use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 use peerage_proto::access::Right;
 use peerage_proto::api::ApiError;
+use peerage_proto::api::guests::Phase;
 use peerage_proto::api::node::Notice;
 
 use super::assets::{ICON, SCRIPT, STYLE};
@@ -12,6 +13,9 @@ use super::crest::{SPRITE, crest, drawing};
 use super::view::{LANGUAGE, THEME, Theme, View};
 use super::words::Language;
 use crate::guide::TOPICS;
+
+/// How many nodes in maintenance the banner names.
+const NAMED_MAX: usize = 8;
 
 /// How wide a page is that has no tree beside it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,7 +117,7 @@ impl View {
         }
     }
 
-    /// What stands above every content: that one sees the pages as somebody else; and, for the script, that
+    /// What stands above every content: that one sees the pages as somebody else; the nodes in maintenance; and, for the script, that
     /// the node does not answer.
     pub(super) fn banners(&self) -> Markup {
         let (node, words) = (self.agent.names().0, &self.words().shell);
@@ -129,6 +133,7 @@ impl View {
                     }
                 }
             }
+            (self.maintenances())
             template #lost {
                 div.banner role="alert" {
                     p {
@@ -144,6 +149,36 @@ impl View {
                 div.banner role="alert" {
                     p { b { (words.signed_out) } }
                     span.acts { a.btn.primary href="/sign-in" target="_blank" { (words.sign_in) } }
+                }
+            }
+        }
+    }
+
+    /// The banner of the nodes in maintenance. Of one alone it tells more.
+    fn maintenances(&self) -> Markup {
+        let words = &self.words().guests;
+        let all: Vec<_> =
+            self.current().filter_map(|it| Some((it, it.maintenance.as_ref()?))).collect();
+        let names: Vec<&str> =
+            all.iter().take(NAMED_MAX).map(|(member, _)| &*member.name).collect();
+        let names = names.join(", ") + if all.len() > NAMED_MAX { ", …" } else { "" };
+        let alone = all.iter().find(|(member, _)| all.len() == 1 || self.here.contains(&member.id));
+        html! {
+            @if !all.is_empty() {
+                div.banner.calm #maintenance {
+                    p {
+                        a href="/nodes?q=state:maintenance" { b { ((words.in_maintenance)(&names)) } }
+                        @if let Some((_, maintenance)) = alone {
+                            " " (match maintenance.phase {
+                                Phase::Marked => words.marked,
+                                Phase::Draining => words.draining,
+                                Phase::Drained => words.drained,
+                                Phase::Resuming => words.resuming,
+                                Phase::Incomplete => words.incomplete,
+                            })
+                            " " span.soft { (maintenance.by) @if !maintenance.reason.is_empty() { ": " (maintenance.reason) } }
+                        }
+                    }
                 }
             }
         }

@@ -1,7 +1,9 @@
-//! The states of members as a shape, a word and a colour; and the roll, which has one tick for each.
+//! The states of members and guests as a shape, a word and a colour; and the roll, which has one tick for each.
 
 use maud::{Markup, html};
+use peerage_proto::api::guests::{Guest, State};
 use peerage_proto::api::members::{Member, MemberState};
+use peerage_proto::api::text::url_encoded;
 
 use super::view::View;
 
@@ -16,6 +18,20 @@ impl View {
             MemberState::Left => words.left,
             MemberState::Removed => words.removed,
             MemberState::Other(word) => word,
+        }
+    }
+
+    /// The word for the state of a guest, in the reader's language.
+    pub(super) fn guest_state_word(&self, state: State) -> &'static str {
+        let words = &self.words().guests;
+        match state {
+            State::Running => words.running,
+            State::Starting => words.starting,
+            State::Stopping => words.stopping,
+            State::Stopped => words.stopped,
+            State::Paused => words.paused,
+            State::Crashed => words.crashed,
+            State::Unknown => words.unknown,
         }
     }
 
@@ -55,6 +71,20 @@ pub(super) fn class(state: &MemberState) -> &str {
         MemberState::Other(_) => "stale",
         known => known.word(),
     }
+}
+
+/// The class of the state of a guest in the stylesheet.
+pub(super) fn guest_class(state: State) -> &'static str {
+    match state {
+        State::Starting | State::Stopping => "turning",
+        State::Unknown => "stale",
+        state => state.word(),
+    }
+}
+
+/// The path of the page of a guest.
+pub(super) fn page_of_guest(guest: &Guest) -> String {
+    format!("/guests/{}/{}/{}", guest.node_id, guest.engine, url_encoded(&guest.key, false))
 }
 
 /// The shape of a state, beside its word.

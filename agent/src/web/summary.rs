@@ -4,6 +4,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_proto::api::certs::ListCerts;
 use peerage_proto::api::events::Event;
+use peerage_proto::api::guests::Summary;
 use peerage_proto::api::members::{ListMembers, MemberState};
 use peerage_proto::api::node::Status;
 use peerage_proto::api::text::url_encoded;
@@ -48,6 +49,7 @@ pub(super) async fn show(view: View) -> Response {
             (needs(&view, status, &certs))
             (nodes(&view))
             (settings(&view, status))
+            (guests(&view))
             (events(&view))
         }
     };
@@ -63,7 +65,10 @@ fn needs(view: &View, status: Option<&Status>, certs: &Inbox) -> Markup {
     let mut told_here = status.map(|status| status.notices.clone()).unwrap_or_default();
     told_here.retain(|notice| notice.kind.as_deref().is_none_or(is_news));
     let conflicts = status.map_or(0, |status| status.settings.conflicts);
-    let silent: Vec<_> = view.current().filter(|m| m.state != MemberState::Alive).collect();
+    let silent: Vec<_> = view
+        .current()
+        .filter(|m| m.state != MemberState::Alive && m.maintenance.is_none())
+        .collect();
     // Whoever may not look at this node still sees what it tells the others.
     let told = view.current().filter(|member| !member.is_self || status.is_none());
     let told = told.flat_map(|m| m.notices.iter().map(move |told| (m, told)));
@@ -164,6 +169,32 @@ fn nodes(view: &View) -> Markup {
     }
 }
 
+/// The guests in numbers, as the nodes that answer say in their vitals.
+fn guests(view: &View) -> Markup {
+    let words = &view.words().guests;
+    let told =
+        || view.current().filter(|it| it.state == MemberState::Alive).filter_map(|it| it.guests);
+    let sum = |of: fn(Summary) -> u32| told().map(of).sum::<u32>() as usize;
+    let (vms, containers, crashed) =
+        (sum(|it| it.vms), sum(|it| it.containers), sum(|it| it.crashed));
+    html! {
+        @if told().next().is_some() && view.tabs().any(|tab| tab == Tab::Guests) {
+            section.panel {
+                header { h2 { (words.guests) } a href=(Tab::Guests.path()) { ((words.count)(vms + containers)) } }
+                div.body {
+                    ul.count {
+                        li { a href="/guests?q=state:running" { span.s.running { b { (sum(|it| it.running)) } " " (words.running) } } }
+                        @if crashed > 0 {
+                            li { a href="/guests?q=state:crashed" { span.s.crashed { b { (crashed) } " " (words.crashed) } } }
+                        }
+                        li.soft { ((words.kinds)(vms, containers)) }
+                    }
+                }
+            }
+        }
+    }
+}
+
 fn settings(view: &View, status: Option<&Status>) -> Markup {
     let words = &view.words().summary;
     html! {
@@ -229,7 +260,12 @@ fn shape(event: &Event) -> &'static str {
         "settings" | "joined" | "created" | "accepted" | "renamed" | "backup" | "restored" => {
             "pass"
         }
-        "access" | "signed-in" | "certificate" => "info",
+        "guest" | "guest-power"
+            if event.data["state"] == "crashed" || event.data["step"] == "failed" =>
+        {
+            "warn"
+        }
+        "access" | "signed-in" | "certificate" | "guest" | "guest-power" | "maintenance" => "info",
         "sign-in-failed" => "refuses",
         _ if event.data["notice"] == "ends" => "pass",
         _ => "warn",

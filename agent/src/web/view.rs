@@ -8,6 +8,7 @@ use axum::http::Method;
 use axum::http::header::ACCEPT_LANGUAGE;
 use axum::http::request::Parts;
 use peerage_proto::access::{Caller, Right, decide};
+use peerage_proto::api::guests::Branch;
 use peerage_proto::api::members::Member;
 use peerage_proto::api::node::{GetStatus, Status};
 use peerage_proto::api::{Item, Listed, Operation};
@@ -59,6 +60,8 @@ pub(super) struct View {
     pub(super) is_answer: bool,
     /// The edition of what the page shows, from before it was made.
     pub(super) edition: String,
+    /// The guests for the tree at the side. A page that has all of them already puts them here.
+    pub(super) branches: OnceLock<Vec<Branch>>,
     members: OnceLock<Vec<Member>>,
     status: OnceCell<Option<Status>>,
 }
@@ -80,6 +83,7 @@ impl FromRequestParts<Agent> for View {
             theme: cookie_value(&parts.headers, THEME).and_then(Theme::of_word),
             here: parts.uri.path_and_query().map_or("/", |here| here.as_str()).to_owned(),
             is_answer: parts.method != Method::GET,
+            branches: OnceLock::new(),
             members: OnceLock::new(),
             status: OnceCell::new(),
         })
@@ -98,10 +102,24 @@ impl View {
         O: Operation<Answer: Form>,
         Agent: Serve<O>,
     {
-        if self.is_answer && self.really.is_some() && !O::METHOD.only_looks() {
+        self.agent.admitted(&*self.caller_for(O::METHOD.only_looks())?, operation).await
+    }
+
+    /// As [`ask`](Self::ask), for an answer that may come after the page was sent.
+    pub(super) fn asked<O>(&self, operation: O) -> impl Future<Output = Answer<Reply<O>>> + use<O>
+    where
+        O: Operation<Answer: Form>,
+        Agent: Serve<O>,
+    {
+        let (agent, caller) = (self.agent.clone(), self.caller_for(O::METHOD.only_looks()));
+        async move { agent.admitted(&*caller?, operation).await }
+    }
+
+    fn caller_for(&self, only_looks: bool) -> Answer<Arc<Caller>> {
+        if self.is_answer && self.really.is_some() && !only_looks {
             return Err(other_eyes::only_looks());
         }
-        self.agent.admitted(&*signed_in(&self.asking)?, operation).await
+        signed_in(&self.asking)
     }
 
     /// What the reader may look at, of a list or a stream.

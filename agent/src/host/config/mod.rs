@@ -6,6 +6,7 @@
 //! misspelt one. An environment variable that names no key may be another program's: it is warned of.
 
 mod address;
+mod guests;
 mod layers;
 mod links;
 
@@ -17,6 +18,7 @@ use std::path::{Path, PathBuf};
 use figment::Figment;
 use figment::value::Value;
 use peerage_proto::api::SOCKET_PATH_BYTES_MAX;
+use peerage_proto::guests::Engine;
 use peerage_proto::links::Link;
 use peerage_proto::roster::{NameError, NodeName};
 use serde::Deserialize;
@@ -41,7 +43,7 @@ pub const SOCKET: &str = "/run/peerage/peerage.sock";
 const HANDS: &str = "/run/peerage-hands.sock";
 
 /// All keys, in the order in which they are shown.
-const KEYS: [&str; 21] = [
+const KEYS: [&str; 22] = [
     "data_dir",
     "socket",
     "listen",
@@ -63,6 +65,7 @@ const KEYS: [&str; 21] = [
     "mirror_secrets",
     "credentials",
     "hands",
+    "guests",
 ];
 
 /// The keys that are either true or false.
@@ -104,6 +107,8 @@ pub struct Config {
     pub credentials: Option<PathBuf>,
     /// The socket on which the agent asks for what only root can do.
     pub hands: PathBuf,
+    /// The sockets or folders of engines of guests; `None` for an engine that is off. The others are looked for.
+    pub guests: BTreeMap<Engine, Option<PathBuf>>,
     /// Each key with its value and its layer, for people.
     shown: Vec<Shown>,
     /// The environment variables that begin as ours and name no key.
@@ -365,6 +370,7 @@ impl Config {
             mirror: raw.mirror.map(|folder| MirrorConfig { folder, secrets }),
             credentials: raw.credentials,
             hands: raw.hands,
+            guests: guests::read(raw.guests).map_err(|message| wrong("guests", message))?,
             shown: shown(figment),
             strange: Vec::new(),
         })
@@ -477,6 +483,7 @@ struct Raw {
     mirror_secrets: bool,
     credentials: Option<PathBuf>,
     hands: PathBuf,
+    guests: Option<Value>,
 }
 
 /// Whether a text is the origin of a page: a scheme, a host, and a port where it has one.
@@ -499,6 +506,10 @@ fn shown(figment: &Figment) -> Vec<Shown> {
             Ok(Value::Array(_, items)) => {
                 items.iter().filter_map(|item| item.as_str().map(str::to_owned)).collect()
             }
+            Ok(Value::Dict(_, table)) => table
+                .iter()
+                .filter_map(|(key, value)| Some(format!("{key}={}", value.as_str()?)))
+                .collect(),
             Ok(Value::Bool(_, flag)) => vec![flag.to_string()],
             Ok(value) => value.as_str().map(str::to_owned).into_iter().collect(),
             Err(_) if key == "name" => {

@@ -17,8 +17,8 @@ texts! {
         new: "new since you began to read", "則新事件";
         found(&str): |text| format!("Results for “{text}”"), |text| format!("「{text}」的搜尋結果");
         find_what:
-            "Names, ids and addresses of nodes; paths, fields and values of settings.",
-            "節點的名稱、識別碼與位址；設定的路徑、欄位與值。";
+            "Names, ids and addresses of nodes and guests; paths, fields and values of settings.",
+            "節點與客體的名稱、識別碼與位址；設定的路徑、欄位與值。";
         nothing: "Nothing was found", "沒有找到";
         documents: "Documents", "文件";
     }

@@ -27,6 +27,7 @@ mod all_settings;
 mod certs;
 mod deeds;
 mod events;
+mod guests;
 mod invitations;
 mod join;
 mod nodes;
@@ -103,6 +104,7 @@ pub(super) struct Words {
     pub(super) certs: certs::Certs,
     pub(super) deeds: deeds::Deeds,
     pub(super) events: events::Events,
+    pub(super) guests: guests::Guests,
     pub(super) invitations: invitations::Invitations,
     pub(super) join: join::Join,
     pub(super) nodes: nodes::Nodes,
@@ -122,6 +124,7 @@ static ENGLISH: Words = Words {
     certs: certs::ENGLISH,
     deeds: deeds::ENGLISH,
     events: events::ENGLISH,
+    guests: guests::ENGLISH,
     invitations: invitations::ENGLISH,
     join: join::ENGLISH,
     nodes: nodes::ENGLISH,
@@ -141,6 +144,7 @@ static CHINESE: Words = Words {
     certs: certs::CHINESE,
     deeds: deeds::CHINESE,
     events: events::CHINESE,
+    guests: guests::CHINESE,
     invitations: invitations::CHINESE,
     join: join::CHINESE,
     nodes: nodes::CHINESE,

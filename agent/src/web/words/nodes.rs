@@ -7,8 +7,8 @@ texts! {
             |state, count| format!("{count} {state}"),
             |state, count| format!("{count} 個{state}");
         filter:
-            "state:down, version:0.1, path:via, a name or an address",
-            "state:down、version:0.1、path:via、名稱或位址";
+            "state:down, tag:rack1, version:0.1, path:via, a name or an address",
+            "state:down、tag:rack1、version:0.1、path:via、名稱或位址";
         filter_label: "Filter the nodes", "篩選節點";
         apply: "Filter", "篩選";
         matching(usize, usize):
