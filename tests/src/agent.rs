@@ -434,6 +434,10 @@ impl Agent {
             .env("PEERAGE_HANDS", self.file("hands.sock"))
             .args(&self.args)
             .envs(self.envs.iter().map(|(name, value)| (name, value)));
+        // Neither are its guests. A test that wants some names each engine, and an older agent knows none.
+        if self.binary.is_none() && !self.config.contains("[guests]") {
+            command.env("PEERAGE_GUESTS", "off");
+        }
         if let Some(hosts) = &self.hosts {
             Namespace::show(&mut command, hosts, Path::new("/etc/hosts"));
         }

@@ -20,6 +20,7 @@ pub mod browser;
 pub mod client;
 pub mod command;
 pub mod comparison;
+pub mod dockerd;
 pub mod faketime;
 pub mod figures;
 pub mod fleet;

@@ -78,6 +78,23 @@ pub fn begin(mut stream: Secure, path: &str, header: &str, text: &str) -> io::Re
     Ok(stream)
 }
 
+/// Asks over HTTPS with an api token: `line` is a method and a path. Answers with the status and all of the answer.
+///
+/// # Panics
+/// The agent does not answer.
+pub fn ask_with_token(agent: &Agent, token: &str, line: &str, body: &str) -> (u16, String) {
+    let mut stream = secure(agent, Ipv4Addr::LOCALHOST).expect("it is taken in");
+    let head = format!(
+        "Authorization: Bearer {token}\r\nContent-Type: application/json\r\nContent-Length: {}",
+        body.len()
+    );
+    write!(stream, "{line} HTTP/1.0\r\nHost: localhost\r\n{head}\r\n\r\n{body}").expect("it reads");
+    let mut answer = String::new();
+    // It may hang up without a goodbye.
+    let _ = stream.read_to_string(&mut answer);
+    (answer.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("it answers"), answer)
+}
+
 /// Takes any certificate: whom a browser trusts is not the matter here.
 #[derive(Debug)]
 struct Anyone(CryptoProvider);

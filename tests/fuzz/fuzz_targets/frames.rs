@@ -8,6 +8,7 @@ use libfuzzer_sys::fuzz_target;
 use peerage_proto::access::CallHead;
 use peerage_proto::admission::exchange::{JoinerFrame, MemberFrame, UsesAnswer, UsesQuestion};
 use peerage_proto::certs::challenge::{Question, Reply};
+use peerage_proto::guests;
 use peerage_proto::notify::Dispatch;
 use peerage_proto::replica::sync::{PushFrame, SyncFrame, verified};
 use peerage_proto::wire::{Answer, ClockReading, Detour, Hello, TwinWord};
@@ -23,7 +24,7 @@ macro_rules! reads_back {
 
 fuzz_target!(|data: &[u8]| {
     let Some((kind, bytes)) = data.split_first() else { return };
-    match kind % 13 {
+    match kind % 15 {
         0 => reads_back!(Hello, bytes),
         1 => reads_back!(Answer, bytes),
         2 => reads_back!(ClockReading, bytes),
@@ -40,6 +41,17 @@ fuzz_target!(|data: &[u8]| {
         9 => reads_back!(Dispatch, bytes),
         10 => reads_back!(Question, bytes),
         11 => drop(Reply::decode(bytes)),
+        12 => reads_back!(guests::Question, bytes),
+        13 => match guests::Answer::decode(bytes) {
+            Ok(guests::Answer::Seen { update: guests::Update::Whole(inventory), .. }) => {
+                let inventory = inventory.bounded();
+                assert_eq!(inventory.clone().bounded(), inventory);
+            }
+            Ok(guests::Answer::Seen { update: guests::Update::Delta(delta), .. }) => {
+                drop(guests::Inventory::default().after(delta));
+            }
+            _ => {}
+        },
         _ => {
             let _ = CallHead::decode(bytes);
             let _ = Detour::decode(bytes);

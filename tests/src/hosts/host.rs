@@ -38,6 +38,18 @@ const SHUTDOWN_BOUND: Duration = Duration::from_secs(60);
 /// How many lines of its journal a host shows when its test fails.
 const JOURNAL_LINES: &str = "40";
 
+/// What a host needs to run guests itself.
+const FOR_ENGINES: [&str; 5] = [
+    "--capability=all",
+    "--system-call-filter=@keyring",
+    "--system-call-filter=bpf",
+    "--bind=/dev/fuse",
+    "--bind=/dev/net/tun",
+];
+
+/// The folders in which engines lay overlays. These cannot lie on the overlay of the host's root.
+const LAYERED: [&str; 3] = ["/var/lib/containers", "/var/lib/docker", "/home"];
+
 /// A host. It may be on or off; dropping it takes it away.
 #[derive(Debug)]
 pub struct Host {
@@ -48,6 +60,7 @@ pub struct Host {
     init: Option<u32>,
     namespace: Arc<Namespace>,
     groups: Groups,
+    has_engines: bool,
     volume: Option<Volume>,
     disk: Disk,
     // Last, so that it is removed when nothing is mounted in it any more.
@@ -74,6 +87,7 @@ impl Host {
             namespace,
             groups: Groups::new(&machine),
             machine,
+            has_engines: kit.has_engines(),
             volume: None,
             disk,
             home,
@@ -126,6 +140,14 @@ impl Host {
             .arg(self.disk.root());
         if let Some(volume) = &self.volume {
             container.arg(format!("--bind={}:{DATA}", volume.path().display()));
+        }
+        if self.has_engines {
+            container.env("SYSTEMD_NSPAWN_API_VFS_WRITABLE", "1").args(FOR_ENGINES);
+            for folder in LAYERED {
+                let real = self.home.path().join(folder.replace('/', "-"));
+                fs::create_dir_all(&real).expect("a folder of the test can be written");
+                container.arg(format!("--bind={}:{folder}", real.display()));
+            }
         }
         command::clean(&mut container);
         container

@@ -12,6 +12,9 @@ use crate::skip::skipped;
 const PACKAGE: &str = "PEERAGE_DEB";
 const IMAGE: &str = "PEERAGE_HOST_IMAGE";
 
+/// The variable that names the image with engines of guests (see `.ci/host-image`).
+const ENGINES_IMAGE: &str = "PEERAGE_ENGINES_IMAGE";
+
 /// The programs that make a host.
 const TOOLS: &[&str] =
     &["systemd-nspawn", "nsenter", "ip", "nft", "mount", "mkfs.ext4", "dpkg-deb"];
@@ -21,6 +24,7 @@ const TOOLS: &[&str] =
 pub struct Kit {
     image: PathBuf,
     package: PathBuf,
+    has_engines: bool,
 }
 
 impl Kit {
@@ -36,7 +40,22 @@ impl Kit {
             skipped(&format!("real hosts: {why}"));
             return None;
         }
-        Some(Self { image: image.into(), package: package.into() })
+        Some(Self { image: image.into(), package: package.into(), has_engines: false })
+    }
+
+    /// As [`here`](Self::here), for hosts with Docker, Podman, libvirt, LXC, LXD and machined. These hosts have all
+    /// capabilities.
+    pub fn with_engines() -> Option<Self> {
+        let kit = Self::here()?;
+        let Some(image) = env::var_os(ENGINES_IMAGE) else {
+            skipped(&format!("real engines: {ENGINES_IMAGE} is not set, as .ci/run sets it"));
+            return None;
+        };
+        Some(Self { image: image.into(), has_engines: true, ..kit })
+    }
+
+    pub(super) fn has_engines(&self) -> bool {
+        self.has_engines
     }
 
     /// The folder that all hosts stand on.

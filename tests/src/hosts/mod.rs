@@ -7,12 +7,14 @@
 
 mod cgroup;
 mod disk;
+mod guests;
 mod host;
 mod kit;
 mod site;
 
 pub use cgroup::Groups;
 pub use disk::{Disk, Volume};
+pub use guests::{ENGINES, RealEngine};
 pub use host::Host;
 pub use kit::Kit;
 pub use site::Site;

@@ -11,6 +11,7 @@ pub mod dice;
 pub mod disk;
 pub mod flaw;
 pub mod host;
+pub mod keepers;
 pub mod ledger;
 pub mod log;
 pub mod network;

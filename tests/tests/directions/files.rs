@@ -29,6 +29,7 @@ const KNOWN: &[(&str, &[&str])] = &[
             "effects",
             "events",
             "going_back",
+            "guests",
             "invites",
             "links",
             "members",

@@ -4,6 +4,7 @@
 mod certs;
 mod coming_back;
 mod disk;
+mod guests;
 mod hands;
 mod installing;
 mod package;

@@ -10,6 +10,7 @@ use peerage::access::{Rights, SignIn};
 use peerage::api::{Agent, Answer, Serve, WebStanding};
 use peerage::apply::Programs;
 use peerage::daemon::{Assembled, Ground, assemble};
+use peerage::guests::Guests;
 use peerage::hands::Hands;
 use peerage::host::clock::Clock;
 use peerage::host::links::{LinksHandle, META_LINKS, Wishes};
@@ -296,6 +297,7 @@ impl Host {
             WebStanding::Off,
             programs,
             Default::default(),
+            Guests::none(node.clone(), Hands::at(nowhere.into()), nowhere),
         );
         loop {
             tokio::select! {

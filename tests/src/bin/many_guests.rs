@@ -1,0 +1,182 @@
+//! What guests cost: the tree and the page of a large Data Center, the way of a change, keepers, and real engines at rest.
+
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use clap::Parser;
+use peerage_tests::dockerd::Dockerd;
+use peerage_tests::figures::quantile;
+use peerage_tests::hosts::{ENGINES, Host, Kit, Site};
+use peerage_tests::patience::{LATER, until};
+use peerage_tests::process::{cpu_seconds, rss_bytes};
+use peerage_tests::sim::keepers::cost;
+use peerage_tests::{Agent, Browser, Fleet};
+
+/// How many guests each node has.
+const GUESTS: usize = 50;
+
+/// Measures what guests cost. Real engines are measured where the tests on real hosts can run.
+#[derive(Parser)]
+struct Options {
+    /// How many agents run, each with a dockerd of 50 containers that are only names
+    #[arg(long, default_value_t = 100)]
+    nodes: usize,
+    /// For how many seconds idle agents are looked at
+    #[arg(long, default_value_t = 60)]
+    idle: u64,
+}
+
+fn main() {
+    let Options { nodes, idle } = Options::parse();
+    println!("| what | median (least to most) |\n| --- | --- |");
+    large(nodes);
+    simulated();
+    if let Some(kit) = Kit::with_engines() {
+        real(&kit, Duration::from_secs(idle));
+    }
+}
+
+fn row(what: &str, times: &[Duration]) {
+    let ms = |share| quantile(times, share).as_secs_f64() * 1e3;
+    println!(
+        "| {what} | {:.0} ms ({:.0} to {:.0}; p99 {:.0}; n = {}) |",
+        ms(0.5),
+        ms(0.0),
+        ms(1.0),
+        ms(0.99),
+        times.len()
+    );
+}
+
+fn large(nodes: usize) {
+    let names: Vec<String> = (0..GUESTS).map(|number| format!("shop-app-{number}")).collect();
+    let engines: Vec<Dockerd> = (0..nodes)
+        .map(|_| Dockerd::with(&names.iter().map(String::as_str).collect::<Vec<_>>()))
+        .collect();
+    let fleet = Fleet::found_of(
+        engines.iter().enumerate().map(|(at, it)| it.agent(&format!("pve-{}", at + 1))).collect(),
+    );
+    // The joins are over, and all keepers have their copies.
+    thread::sleep(Duration::from_secs(20));
+    let all = nodes * GUESTS;
+    let tree = |agent: &Agent| {
+        let (took, text) = timed(agent, "/api/v1/tree");
+        assert_eq!(text.matches("\"engine_state\"").count(), all);
+        took
+    };
+    row(
+        &format!("tree of {nodes} x {GUESTS}, cold"),
+        &fleet.iter().skip(1).take(7).map(tree).collect::<Vec<_>>(),
+    );
+    let before = rss_bytes(fleet[0].pid());
+    tree(&fleet[0]);
+    row("the same from memory", &(0..100).map(|_| tree(&fleet[0])).collect::<Vec<_>>());
+    for query in ["", "?q=state:running+app-1&from=500"] {
+        row(
+            &format!("page /guests{query} of {all} guests"),
+            &(0..200).map(|_| timed(&fleet[0], &format!("/guests{query}")).0).collect::<Vec<_>>(),
+        );
+    }
+    println!(
+        "| memory of the agent that answered, more than before | {:.1} MB |",
+        (rss_bytes(fleet[0].pid()) - before) / 1e6
+    );
+    if let Some(browser) = Browser::before(&fleet[0]) {
+        browser.open(&format!("/guests?q=node:pve-{nodes}+name:shop-app-7"));
+        let change = |state: &&str| {
+            thread::sleep(Duration::from_millis(1300));
+            let begun = Instant::now();
+            engines[nodes - 1].set("shop-app-7", state);
+            browser.shows("main tbody", state);
+            begun.elapsed()
+        };
+        row(
+            "a change, until an open page of another node shows it",
+            &["paused", "running"].repeat(5).iter().map(change).collect::<Vec<_>>(),
+        );
+    }
+}
+
+/// The time until the last byte of an answer, and the answer. Reading it as JSON would count the bench's own time.
+fn timed(agent: &Agent, path: &str) -> (Duration, String) {
+    use std::io::{Read as _, Write as _};
+    let mut stream =
+        std::os::unix::net::UnixStream::connect(agent.socket()).expect("the agent answers");
+    let (begun, mut text) = (Instant::now(), String::new());
+    stream
+        .write_all(format!("GET {path} HTTP/1.0\r\nHost: peerage\r\n\r\n").as_bytes())
+        .expect("it reads");
+    stream.read_to_string(&mut text).expect("it answers");
+    assert!(text.lines().next().is_some_and(|line| line.contains("200")), "{text:.200}");
+    (begun.elapsed(), text)
+}
+
+fn simulated() {
+    for (what, changes) in [("idle", 0), ("one change per guest and day", GUESTS)] {
+        let cost = cost(1000, GUESTS, changes, Duration::from_secs(24 * 3600));
+        println!(
+            "| simulated 1,000 x {GUESTS}, {what}: sent per node for keepers | {:.1} B/s (an inventory has {} B; a node keeps at most {}) |",
+            cost.bytes_per_second, cost.inventory_bytes, cost.kept_max
+        );
+    }
+}
+
+/// Two hosts side by side: one has a guest in each engine, and on the other guests are off.
+fn real(kit: &Kit, idle: Duration) {
+    let site = Site::founded(kit, 2);
+    let (host, other) = (&site[0], &site[1]);
+    other.shell("echo 'guests = \"off\"' >>/etc/peerage/peerage.toml; systemctl restart peerage");
+    host.shell("systemctl restart peerage");
+    host.allow_engines();
+    for engine in ENGINES {
+        host.at_engine(engine.make);
+        let kill = |_| {
+            other.shows(engine.word, engine.guest, |guest| guest["state"] == "running");
+            let pid = host.at_engine(engine.pid);
+            thread::sleep(Duration::from_millis(1300));
+            let begun = Instant::now();
+            host.shell(&format!("kill -9 {pid}"));
+            other.shows(engine.word, engine.guest, |guest| guest["state"] != "running");
+            let took = begun.elapsed();
+            let start = || {
+                other
+                    .cli(&["guest", "start", &format!("pve-1/{}:{}", engine.word, engine.guest)])
+                    .code
+            };
+            until("it starts again", LATER, start, |code| *code == 0);
+            took
+        };
+        row(
+            &format!("{}:{} is killed, until another node shows it", engine.word, engine.guest),
+            &(0..3).map(kill).collect::<Vec<_>>(),
+        );
+    }
+    let processes = [
+        ("the agent with guests off", other.agent()),
+        ("the agent with all engines", host.agent()),
+        ("its hands", hands(host)),
+    ];
+    let before = processes.map(|(_, pid)| cpu_seconds(pid));
+    thread::sleep(idle);
+    for ((what, pid), before) in processes.into_iter().zip(before) {
+        let share = (cpu_seconds(pid) - before) / idle.as_secs_f64() * 100.0;
+        println!("| idle: {what} | {share:.2} % of a processor, {:.1} MB |", rss_bytes(pid) / 1e6);
+    }
+}
+
+/// The process of the hands, as this machine numbers it.
+fn hands(host: &Host) -> u32 {
+    let group =
+        fs::read_to_string(format!("/proc/{}/cgroup", host.agent())).expect("the agent runs");
+    let group = group.replace("peerage.service", "peerage-hands.service");
+    let unified = |text: &str| text.lines().find(|line| line.starts_with("0::")).map(str::to_owned);
+    let pids = fs::read_dir("/proc")
+        .expect("there is /proc")
+        .flatten()
+        .filter_map(|it| it.file_name().to_str()?.parse().ok());
+    let is_hands = |pid: &u32| {
+        fs::read_to_string(format!("/proc/{pid}/cgroup"))
+            .is_ok_and(|it| unified(&it) == unified(&group))
+    };
+    pids.into_iter().find(is_hands).expect("the hands run")
+}

@@ -1,0 +1,333 @@
+//! A dockerd that can lie, hang and break off, on a unix socket. Its containers are only names and states.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::net::Shutdown;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::PathBuf;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::thread;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::Agent;
+
+/// All engines that an agent knows.
+const ENGINES: [&str; 8] =
+    ["docker", "incus", "libvirt", "lxc", "machined", "podman", "pve", "qemu"];
+
+/// The configuration of an agent that has these engines, and none of this machine's.
+pub fn only(places: &[(&str, PathBuf)]) -> String {
+    let line = |engine: &str| {
+        let place = places.iter().find(|(named, _)| *named == engine);
+        format!("{engine} = {:?}\n", place.map_or("off".into(), |(_, place)| place.clone()))
+    };
+    format!("[guests]\n{}", ENGINES.map(line).concat())
+}
+
+/// How it behaves.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Mood {
+    /// As it should.
+    #[default]
+    Well,
+    /// It answers nothing.
+    Hung,
+    /// Its list has 100 MB.
+    Flood,
+    /// Its list is no JSON.
+    Nonsense,
+    /// It ends its events in the middle of a line.
+    CutEvents,
+}
+
+/// A dockerd. Dropping it stops it.
+#[derive(Debug)]
+pub struct Dockerd {
+    shared: Arc<Shared>,
+    folder: TempDir,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The oldest and the newest minor version of its API.
+    versions: (u32, u32),
+    mood: Mood,
+    is_up: bool,
+    containers: BTreeMap<String, Container>,
+    /// The containers whose actions do not end until they are released.
+    held: BTreeSet<String>,
+    requests: Vec<String>,
+    actions: Vec<String>,
+    connections: Vec<UnixStream>,
+    followers: Vec<UnixStream>,
+    /// A clock in seconds, which goes on with each change.
+    time: u32,
+}
+
+#[derive(Debug)]
+struct Container {
+    number: u32,
+    state: String,
+    labels: Value,
+    since: u32,
+}
+
+impl Container {
+    fn id(&self) -> String {
+        format!("{:08x}", self.number.wrapping_mul(2_654_435_769)).repeat(8)
+    }
+}
+
+impl Dockerd {
+    /// One that speaks the versions 1.12 to 1.41, with these containers, which run and have started in this order.
+    pub fn with(names: &[&str]) -> Self {
+        Self::speaking((12, 41), names)
+    }
+
+    /// As [`with`](Self::with), for the versions between these minor numbers.
+    pub fn speaking(versions: (u32, u32), names: &[&str]) -> Self {
+        let folder = tempfile::Builder::new().prefix("peerage-test-").tempdir();
+        let dockerd = Self {
+            shared: Arc::default(),
+            folder: folder.expect("a temporary folder can be made"),
+        };
+        dockerd.shared.lock().versions = versions;
+        names.iter().for_each(|name| dockerd.make(name, json!({})));
+        dockerd.start();
+        dockerd
+    }
+
+    /// Its socket.
+    pub fn socket(&self) -> PathBuf {
+        self.folder.path().join("docker.sock")
+    }
+
+    /// An agent that does not run yet, and has this engine alone.
+    pub fn agent(&self, name: &str) -> Agent {
+        Agent::named(name).config(&only(&[("docker", self.socket())]))
+    }
+
+    /// Listens, again after [`stop`](Self::stop).
+    pub fn start(&self) {
+        let listener =
+            UnixListener::bind(self.socket()).expect("a folder of the test takes a socket");
+        let shared = self.shared.clone();
+        shared.lock().is_up = true;
+        thread::spawn(move || {
+            for stream in
+                listener.incoming().map_while(Result::ok).take_while(|_| shared.lock().is_up)
+            {
+                let shared = shared.clone();
+                shared.lock().connections.extend(stream.try_clone());
+                thread::spawn(move || {
+                    let _ = shared.serve(&stream);
+                    let _ = stream.shutdown(Shutdown::Both);
+                });
+            }
+        });
+    }
+
+    /// Hangs up on all, and takes its socket away.
+    pub fn stop(&self) {
+        self.change(|state| state.is_up = false);
+        let _ = UnixStream::connect(self.socket());
+        let _ = std::fs::remove_file(self.socket());
+        self.change(|state| {
+            state.connections.drain(..).for_each(|it| drop(it.shutdown(Shutdown::Both)))
+        });
+    }
+
+    /// Behaves so from now on.
+    pub fn behave(&self, mood: Mood) {
+        self.change(|state| {
+            state.mood = mood;
+            state.tell("", "update");
+        });
+    }
+
+    /// Makes a container that runs, with a new id, in place of one of the same name. The label `refuses` is the error of
+    /// each action on it, and `pid` its process.
+    pub fn make(&self, name: &str, labels: Value) {
+        self.change(|state| {
+            let container =
+                Container { number: state.time + 1, state: String::new(), labels, since: 0 };
+            state.containers.insert(name.to_owned(), container);
+            state.set(name, "running");
+        });
+    }
+
+    /// Puts a container into a state, behind everybody's back.
+    pub fn set(&self, name: &str, to: &str) {
+        self.change(|state| state.set(name, to));
+    }
+
+    /// Lets no action on a container end, or lets them end again.
+    pub fn hold(&self, name: &str, is_held: bool) {
+        self.change(|state| {
+            state.held.remove(name);
+            state.held.extend(is_held.then(|| name.to_owned()));
+        });
+    }
+
+    /// The actions that it was asked for, such as `stop web`, in their order.
+    pub fn actions(&self) -> Vec<String> {
+        self.shared.lock().actions.clone()
+    }
+
+    /// The paths that it was asked for, in their order.
+    pub fn requests(&self) -> Vec<String> {
+        self.shared.lock().requests.clone()
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        change(&mut self.shared.lock());
+        self.shared.changed.notify_all();
+    }
+}
+
+impl Drop for Dockerd {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("nobody panics with it")
+    }
+
+    fn until<'s>(
+        &self,
+        state: MutexGuard<'s, State>,
+        holds: impl Fn(&State) -> bool,
+    ) -> MutexGuard<'s, State> {
+        self.changed
+            .wait_while(state, |state| state.is_up && !holds(state))
+            .expect("nobody panics with it")
+    }
+
+    fn serve(&self, mut stream: &UnixStream) -> io::Result<()> {
+        let mut lines = BufReader::new(stream).lines();
+        while let Some(first) = lines.next().transpose()? {
+            while !lines.next().transpose()?.unwrap_or_default().is_empty() {}
+            let path = first.split(' ').nth(1).unwrap_or_default();
+            let mut state = self.until(self.lock(), |state| state.mood != Mood::Hung);
+            state.requests.push(path.to_owned());
+            let (oldest, newest) = state.versions;
+            let named = path.strip_prefix("/v1.").and_then(|rest| rest.split_once('/'));
+            let (version, path) =
+                named.map_or((newest, &path[1..]), |(it, rest)| (it.parse().unwrap_or(0), rest));
+            let parts: Vec<&str> = path.split('?').next().unwrap_or_default().split('/').collect();
+            let (status, body) = match parts[..] {
+                _ if !(oldest..=newest).contains(&version) => {
+                    (400, json!({"message": "wrong version"}).to_string())
+                }
+                ["_ping"] => (200, "OK".to_owned()),
+                ["events"] => {
+                    stream.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")?;
+                    state.followers.push(stream.try_clone()?);
+                    continue;
+                }
+                ["containers", "json"] if state.mood == Mood::Flood => {
+                    drop(state);
+                    stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 100000000\r\n\r\n")?;
+                    return (0..100).try_for_each(|_| stream.write_all(&vec![b' '; 1_000_000]));
+                }
+                ["containers", "json"] if state.mood == Mood::Nonsense => {
+                    (200, "<html>".to_owned())
+                }
+                ["containers", "json"] => (200, state.list().to_string()),
+                ["containers", id, verb] => {
+                    match state.containers.iter().find(|(_, it)| it.id() == id) {
+                        None => (404, json!({"message": "No such container"}).to_string()),
+                        Some((_, container)) if verb == "json" => {
+                            (200, inspected(container).to_string())
+                        }
+                        Some((name, _)) => {
+                            let name = name.clone();
+                            state.actions.push(format!("{verb} {name}"));
+                            state = self.until(state, |state| !state.held.contains(&name));
+                            state.act(&name, verb)
+                        }
+                    }
+                }
+                _ => (404, json!({"message": "page not found"}).to_string()),
+            };
+            drop(state);
+            let head = format!(
+                "HTTP/1.1 {status} X\r\nApi-Version: 1.{newest}\r\nContent-Length: {}",
+                body.len()
+            );
+            stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes())?;
+        }
+        Ok(())
+    }
+}
+
+impl State {
+    fn list(&self) -> Value {
+        let listed = |(name, container): (&String, &Container)| {
+            let [.., high, low] = container.number.to_be_bytes();
+            let network = json!({"IPAddress": format!("172.17.{high}.{low}"), "MacAddress": format!("02:42:ac:11:{high:02x}:{low:02x}")});
+            json!({
+                "Id": container.id(), "Names": [format!("/{name}")], "Image": "registry.example.org/shop/app:2.8",
+                "State": container.state, "Labels": container.labels, "NetworkSettings": {"Networks": {"bridge": network}},
+            })
+        };
+        self.containers.iter().map(listed).collect()
+    }
+
+    fn act(&mut self, name: &str, verb: &str) -> (u32, String) {
+        if let Some(refusal) = self.containers[name].labels["refuses"].as_str() {
+            return (500, json!({"message": refusal}).to_string());
+        }
+        let to = match verb {
+            "stop" | "kill" => "exited",
+            "pause" => "paused",
+            _ => "running",
+        };
+        self.set(name, to);
+        (204, String::new())
+    }
+
+    fn set(&mut self, name: &str, to: &str) {
+        self.time += 1;
+        let container = self.containers.get_mut(name).expect("the test has made it");
+        (container.state, container.since) = (to.to_owned(), self.time);
+        let id = container.id();
+        self.tell(&id, to);
+    }
+
+    /// Sends an event, in two pieces.
+    fn tell(&mut self, id: &str, action: &str) {
+        let line =
+            json!({"Type": "container", "Action": action, "Actor": {"ID": id}}).to_string() + "\n";
+        let [first, second] =
+            <[&str; 2]>::from(line.split_at(20)).map(|it| format!("{:x}\r\n{it}\r\n", it.len()));
+        let mood = self.mood;
+        self.followers.retain(|mut follower| match mood {
+            Mood::Hung => true,
+            Mood::CutEvents => follower
+                .write_all(first.as_bytes())
+                .and_then(|()| follower.shutdown(Shutdown::Both))
+                .is_err(),
+            _ => follower
+                .write_all(first.as_bytes())
+                .and_then(|()| follower.write_all(second.as_bytes()))
+                .is_ok(),
+        });
+    }
+}
+
+fn inspected(Container { since, labels, .. }: &Container) -> Value {
+    let at = format!("2026-01-01T{:02}:{:02}:{:02}Z", since / 3600, since / 60 % 60, since % 60);
+    json!({"State": {"StartedAt": at, "FinishedAt": at, "ExitCode": 0, "Pid": labels["pid"].as_str().and_then(|pid| pid.parse::<u32>().ok()).unwrap_or(0)}})
+}

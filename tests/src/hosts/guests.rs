@@ -1,0 +1,116 @@
+//! Guests of real engines, on a host of [`Kit::with_engines`](super::Kit::with_engines).
+
+use serde_json::Value;
+
+use super::host::Host;
+use crate::patience::{LATER, until};
+
+/// An engine, and the lines of shell that work on its guest `one` behind the agent's back.
+#[derive(Debug, Clone, Copy)]
+pub struct RealEngine {
+    /// Its word.
+    pub word: &'static str,
+    /// What the agent calls the guest.
+    pub guest: &'static str,
+    /// Makes the guest, and starts it.
+    pub make: &'static str,
+    /// Prints the guest's first process.
+    pub pid: &'static str,
+    /// Prints its id and the engine's word for its state.
+    pub told: &'static str,
+}
+
+/// Runs a command as the user ada, who has a rootless Podman.
+const AS_ADA: &str = "ada() { systemd-run -q --pipe --wait --uid=ada -p KillMode=process -E XDG_RUNTIME_DIR=/run/user/1000 \"$@\"; }";
+
+/// All engines that run in a host that is a container.
+pub const ENGINES: [RealEngine; 7] = [
+    RealEngine {
+        word: "docker",
+        guest: "one",
+        make: "docker import /srv/box.tar box && docker run -d --name one box /sbin/init",
+        pid: "docker inspect -f '{{.State.Pid}}' one",
+        told: "docker inspect -f '{{.Id}} {{.State.Status}}' one",
+    },
+    RealEngine {
+        word: "podman",
+        guest: "one",
+        make: "podman import -q /srv/box.tar box && podman run -d --name one box /sbin/init",
+        pid: "podman inspect -f '{{.State.Pid}}' one",
+        told: "podman inspect -f '{{.Id}} {{.State.Status}}' one",
+    },
+    RealEngine {
+        word: "podman",
+        guest: "one@ada",
+        make: "useradd -m -u 1000 ada && loginctl enable-linger ada && systemctl start user@1000 && \
+               ada systemctl --user start podman.socket && ada podman import -q /srv/box.tar box && \
+               ada podman run -d --network none --name one box /sbin/init",
+        pid: "ada podman inspect -f '{{.State.Pid}}' one",
+        told: "ada podman inspect -f '{{.Id}} {{.State.Status}}' one",
+    },
+    RealEngine {
+        word: "libvirt",
+        guest: "one",
+        make: "echo \"<domain type='qemu'><name>one</name><memory unit='MiB'>32</memory><os><type>hvm</type></os>\
+               <features><acpi/></features><devices><interface type='user'><mac address='52:54:00:00:00:07'/>\
+               <rom enabled='no'/></interface></devices></domain>\" >/run/one.xml && virsh define /run/one.xml && virsh start one",
+        pid: "cat /run/libvirt/qemu/one.pid",
+        told: "echo $(virsh domuuid one) $(virsh domstate one)",
+    },
+    RealEngine {
+        word: "lxc",
+        guest: "one",
+        make: "mkdir -m 770 /var/lib/lxc/one && printf 'lxc.rootfs.path = /srv/box\\nlxc.net.0.type = empty\\n\
+               lxc.apparmor.profile = unconfined\\n' >/var/lib/lxc/one/config && lxc-start one",
+        pid: "lxc-info -Hp one",
+        told: "echo one $(lxc-info -Hs one)",
+    },
+    RealEngine {
+        word: "machined",
+        guest: "one",
+        make: "cp -a /srv/box /var/lib/machines/one && machinectl start one",
+        pid: "machinectl show --value -p Leader one",
+        told: "echo one $(machinectl show --value -p State one)",
+    },
+    RealEngine {
+        word: "incus",
+        guest: "i",
+        make: "export HOME=/root && cd /run && lxc storage create own dir && lxc profile device add default root disk path=/ pool=own && \
+               printf 'architecture: %s\\ncreation_date: 1\\n' $(uname -m) >metadata.yaml && tar -cf meta.tar metadata.yaml && \
+               lxc image import meta.tar /srv/box.tar --alias box && lxc launch box i -c security.privileged=true",
+        pid: "HOME=/root lxc list -f csv -c p i",
+        told: "echo i $(HOME=/root lxc list -f csv -c s i)",
+    },
+];
+
+impl Host {
+    /// Runs one of the lines of a [`RealEngine`].
+    #[track_caller]
+    pub fn at_engine(&self, line: &str) -> String {
+        self.shell(&format!("{AS_ADA}; {line}"))
+    }
+
+    /// Lets the agent list, start and stop the guests of all engines.
+    #[track_caller]
+    pub fn allow_engines(&self) {
+        let all = "['docker', 'podman', 'libvirt', 'incus', 'lxc', 'machined']";
+        self.shell(&format!("printf \"[guests]\\npower = {all}\\n\" >>/etc/peerage/hands.toml"));
+    }
+
+    /// A guest as this host's agent shows it; null where it shows none.
+    pub fn guest(&self, engine: &str, name: &str) -> Value {
+        let listed = self.client().get(&format!("guests?target=engine:{engine}+name:{name}"));
+        listed.unwrap_or_default()[0].clone()
+    }
+
+    /// Waits until this host's agent shows a guest so.
+    #[track_caller]
+    pub fn shows(&self, engine: &str, name: &str, right: impl Fn(&Value) -> bool) -> Value {
+        until(
+            &format!("{} shows {engine}:{name} so", self.name()),
+            LATER,
+            || self.guest(engine, name),
+            right,
+        )
+    }
+}

@@ -1,0 +1,92 @@
+//! What it costs a node that keepers hold its guests: the rules of keeping with their real messages, under simulated time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peerage_proto::guests::{
+    Answer, Engine, Guest, Holding, Inventory, Keeping, Kind, Offer, Question, Signed, State,
+};
+use peerage_proto::id::{DataCenterId, NodeId};
+use peerage_proto::identity::Keypair;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+/// What QUIC, UDP and IP add to a message with its acknowledgement, for each packet of so many bytes. An estimate.
+const PACKET_BYTES: usize = 1200;
+const OVERHEAD_BYTES: usize = 130;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// The cost for one node, on average.
+#[derive(Debug, Clone, Copy)]
+pub struct Cost {
+    /// What it sends, as an owner and as a keeper, in bytes per second.
+    pub bytes_per_second: f64,
+    /// How large one inventory is, in bytes.
+    pub inventory_bytes: usize,
+    /// The most inventories that one node keeps.
+    pub kept_max: usize,
+}
+
+/// Runs `nodes` nodes with `guests` containers each for a span, in which each node has `changes_per_day` changes a day. The
+/// first offers after the start are not counted.
+pub fn cost(nodes: usize, guests: usize, changes_per_day: usize, span: Duration) -> Cost {
+    let mut rng = StdRng::seed_from_u64(20);
+    let inventory =
+        Inventory { guests: (0..guests).map(container).collect(), ..Inventory::default() };
+    let signed =
+        Signed::new(&Keypair::from_seed([1; 32]), DataCenterId([1; 16]), (1, 1), 1, &inventory);
+    let wire = |bytes: usize| bytes + bytes.div_ceil(PACKET_BYTES) * OVERHEAD_BYTES;
+    let inventory_bytes = signed.size_bytes();
+    let whole = wire(Question::Keep { inventory: Box::new(signed), age_ms: 0 }.encode().len());
+    let mut all: BTreeMap<NodeId, u64> = (0..nodes).map(|_| (NodeId(rng.random()), 1)).collect();
+    let (mut sent, mut kept) = (0, BTreeMap::<NodeId, usize>::new());
+    for node in all.keys().copied().collect::<Vec<_>>() {
+        all.remove(&node);
+        let changes = (0..changes_per_day).map(|_| DAY.mul_f64(rng.random()));
+        let mut changes: Vec<Duration> = changes.filter(|at| *at < span).collect();
+        changes.sort_by(|a, b| b.cmp(a));
+        let (mut keeping, mut now, mut digest) = (Keeping::new(node), Duration::ZERO, rng.random());
+        while now < span {
+            let offers = keeping.offers(now, &[Holding { node, digest }], &all);
+            for &offer @ Offer { to, is_whole, .. } in &offers {
+                keeping.settle(now, offer, Some(true));
+                let question = if is_whole {
+                    whole
+                } else {
+                    wire(Question::Renew { node, digest }.encode().len())
+                };
+                match now {
+                    Duration::ZERO => *kept.entry(to).or_default() += 1,
+                    _ => sent += question + wire(Answer::Keeps(true).encode().len()),
+                }
+            }
+            if offers.is_empty() {
+                now = keeping
+                    .deadline()
+                    .into_iter()
+                    .chain(changes.last().copied())
+                    .min()
+                    .unwrap_or(span);
+                if changes.pop_if(|at| *at <= now).is_some() {
+                    digest = rng.random();
+                }
+            }
+        }
+        all.insert(node, 1);
+    }
+    let bytes_per_second = sent as f64 / nodes as f64 / span.as_secs_f64();
+    Cost { bytes_per_second, inventory_bytes, kept_max: kept.into_values().max().unwrap_or(0) }
+}
+
+fn container(number: usize) -> Guest {
+    let (id, name) = (format!("{number:064x}"), format!("shop-app-{number}"));
+    Guest {
+        since_ms: Some(1_800_000_000_000),
+        pid: Some(100_000),
+        addresses: vec![[172, 17, 0, number as u8].into()],
+        macs: vec![format!("02:42:ac:11:00:{:02x}", number as u8)],
+        image: Some("registry.example.org/shop/app:2.8".to_owned()),
+        ..Guest::new(Engine::Docker, &id, &name, Kind::Container, State::Running, "running")
+    }
+}

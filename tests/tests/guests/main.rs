@@ -1,0 +1,51 @@
+//! Guests on real agents, with engines that the tests control. Real engines are in `hosts/guests.rs`.
+
+mod engines;
+mod maintenance;
+mod pages;
+mod power;
+mod sharing;
+
+use peerage_tests::dockerd::Dockerd;
+use peerage_tests::patience::{LATER, until};
+use peerage_tests::{Agent, Fleet};
+use serde_json::Value;
+
+/// `pve-1` without engines, and `pve-2` with these containers, which `pve-1` knows.
+fn pair(names: &[&str]) -> (Fleet, Dockerd) {
+    let dockerd = Dockerd::with(names);
+    let fleet = Fleet::found_of(vec![Agent::named("pve-1"), dockerd.agent("pve-2")]);
+    until(
+        "all are listed",
+        LATER,
+        || guests(&fleet[0], "").iter().filter(|guest| guest["since"].is_string()).count(),
+        |count| *count == names.len(),
+    );
+    (fleet, dockerd)
+}
+
+fn guests(agent: &Agent, target: &str) -> Vec<Value> {
+    let listed = agent.client().get(&format!("guests?target={}", target.replace(' ', "+")));
+    listed.expect("it lists").as_array().cloned().unwrap_or_default()
+}
+
+fn names(guests: &[Value]) -> Vec<&str> {
+    guests.iter().filter_map(|guest| guest["name"].as_str()).collect()
+}
+
+/// Waits until an agent shows a guest so.
+#[track_caller]
+fn shows(agent: &Agent, name: &str, right: impl Fn(&Value) -> bool) -> Value {
+    let look = || guests(agent, &format!("name:{name}")).pop().unwrap_or_default();
+    until(&format!("{} shows {name} so", agent.name()), LATER, look, right)
+}
+
+/// The branch of a node in the tree of an agent.
+fn branch(agent: &Agent, node: &str) -> Value {
+    agent.client().get(&format!("tree?target=node:{node}")).expect("it tells")[0].clone()
+}
+
+/// Runs a command, whose words have no spaces.
+fn run(agent: &Agent, line: &str) -> peerage_tests::Ran {
+    agent.cli(&line.split(' ').collect::<Vec<_>>())
+}
