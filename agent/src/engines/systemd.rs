@@ -69,13 +69,16 @@ impl Bus {
 
 /// An error of the bus, or of a service on it.
 pub(super) fn trouble(error: zbus::Error) -> Trouble {
-    let zbus::Error::MethodError(name, words, _) = &error else { return Trouble::failed(error) };
-    let health = match name.as_str().rsplit('.').next() {
+    // zbus has several variants for the error of a service, and prints each as `NAME: WORDS`.
+    let text = error.to_string();
+    let named = text.split_once(": ").filter(|(name, _)| name.starts_with("org.freedesktop."));
+    let Some((name, words)) = named else { return Trouble::failed(text) };
+    let health = match name.rsplit('.').next() {
         Some("AccessDenied" | "InteractiveAuthorizationRequired") => Health::Denied,
         Some("ServiceUnknown" | "NameHasNoOwner" | "UnitMasked") => Health::Absent,
         _ => Health::Failed,
     };
-    Trouble::new(health, words.as_deref().unwrap_or(name.as_str()))
+    Trouble::new(health, words)
 }
 
 /// Whether systemd listens on `NAME.socket` while `NAME.service` does not run.
