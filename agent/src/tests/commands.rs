@@ -190,7 +190,8 @@ async fn a_watch_of_the_members_tells_changes_only() {
     let state = |list: &Value| list[1]["state"].as_str().map(str::to_owned);
     let story = async {
         until("the members are told", || !lists().is_empty()).await;
-        until("the events are followed", || agent.node.happenings().followers() == 1).await;
+        // The keeper of the guests follows them, too.
+        until("the events are followed", || agent.node.happenings().followers() == 2).await;
         other.stop().await;
         let is_down = || lists().last().and_then(state).as_deref() == Some("down");
         until("the change is told", is_down).await;

@@ -4,8 +4,7 @@ use peerage_proto::api::Exit;
 use serde_json::Value;
 
 use super::agent::Agent;
-use super::commands::{TERMINAL, words_of};
-use crate::cli::CommandLine;
+use super::commands::TERMINAL;
 
 #[tokio::test]
 async fn nodes_are_renamed_and_removed_and_a_node_leaves() {
@@ -15,8 +14,7 @@ async fn nodes_are_renamed_and_removed_and_a_node_leaves() {
     assert_eq!(agent.run("rename pve-9 c").await.exit, Exit::NotFound);
     assert!(agent.run("members accept db-1").await.err.contains("accepted already"));
     assert_eq!(agent.run("members accept pve-9").await.exit, Exit::NotFound);
-    let both = words_of("members --watch accept pve-1");
-    assert_eq!(CommandLine::read(both).unwrap_err(), Exit::Usage);
+    assert_eq!(agent.run("members --watch accept pve-1").await.exit, Exit::Usage);
     let whole = agent.do_it("rename --datacenter home").await;
     assert!(whole.err.contains("lab is called home now"), "{whole:?}");
     let long = format!("rename --datacenter {}", "x".repeat(70_000));
