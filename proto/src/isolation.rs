@@ -113,7 +113,7 @@ impl Sight {
         // Members that were never heard since this agent started all seem to have fallen silent at
         // the start. Where this node reaches some other member, they may have been gone for long,
         // so they do not count.
-        let never = |o: &Standing| o.why == Why::NeverHeard || o.heard.is_none();
+        let never = |o: &Standing| o.why == Why::NeverHeard || !o.was_alive;
         let counts = |o: &&Standing| o.state == State::Down && (reach.reached == 1 || !never(o));
         let mut silent: Vec<&Standing> = others.iter().copied().filter(counts).collect();
         silent.sort_by_key(|o| o.since);
@@ -199,7 +199,7 @@ mod tests {
             why: Why::NoAnswer { tried: Tried::default() },
             boot: None,
             heard: Some(Duration::ZERO),
-            rtt: None,
+            was_alive: true,
             through: None,
         }
     }
@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     fn who_heard_of_nobody_since_its_start_is_told_how_to_meet_them() {
-        let never = |state| Standing { why: Why::NeverHeard, heard: None, ..stands(state, 3) };
+        let never = |state| Standing { why: Why::NeverHeard, was_alive: false, ..stands(state, 3) };
         let all = [never(State::Down), never(State::Down)];
         let isolation = Sight::of(&all, &up()).isolation.expect("it is alone");
         assert_eq!(isolation.to_string(), "this node reaches nobody since its agent started");

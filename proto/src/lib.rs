@@ -29,6 +29,7 @@ pub mod liveness;
 pub mod metrics;
 pub mod notice;
 pub mod notify;
+pub mod overlay;
 pub mod repeats;
 pub mod replica;
 pub mod roster;

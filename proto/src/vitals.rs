@@ -130,6 +130,16 @@ impl Vitals {
         self.started_ms.map(|started| now_wall_ms.saturating_sub(started) / 1_000)
     }
 
+    /// Whether these vitals tell more than `before` did, apart from another load or use of memory.
+    /// These two change all the time on a busy host, so nobody hurries to pass them on.
+    pub fn is_urgent_after(&self, before: &Self) -> bool {
+        let steady = |vitals: &Self| {
+            let (load1, mem_used_bytes) = (vitals.load1.map(|_| 0.0), None);
+            Self { load1, mem_used_bytes, ..vitals.clone() }.facts()
+        };
+        steady(self) != steady(before)
+    }
+
     /// These vitals as facts, by name. Facts that would be longer than [`FACT_LEN_MAX`] are left
     /// out.
     pub fn facts(&self) -> BTreeMap<String, String> {

@@ -1,178 +1,208 @@
-//! What this node does about evidence that a member died, before a probe of that member failed.
+//! From a doubt to a verdict.
 //!
-//! A refused port may be the truth: the process died and its host says so. It may also come from an
-//! agent that starts anew, from a firewall between two hosts, or from a forger. So this node first
-//! checks in private: it asks the member directly, more than once, and through others. Only a
-//! member that gives no answer is suspected. It is told so like any suspect, and after a refusal it
-//! is declared down sooner than for silence alone. A member that answers is not doubted again for a
-//! while, so nobody can make this node do more than ask.
+//! A missed beat may be a lost packet. A refused port may come from an agent that starts anew, from
+//! a firewall between two hosts, or from a forger. So this node first checks in private: it asks the
+//! member directly, more than once, and through others. Only a member that gives no answer is
+//! suspected. It is told so, and declared down if it does not object: after a refusal sooner than for
+//! silence alone. A member that answers is not doubted again for a while, so nobody can make this
+//! node do more than ask.
 
 use std::time::Duration;
 
-use foca::{Incarnation, Member, Message};
 use rand::RngExt;
+use rand::seq::IndexedRandom;
 
-use super::identity::Life;
-use super::outside::OUT_OF_TURN;
-use super::timers::Alarm;
-use super::{Liveness, Outputs, State, codec, pace};
+use super::codec::Message;
+use super::judging::Cause;
+use super::timers::{Alarm, Step};
+use super::{Evidence, Liveness, Outputs, State, Tried, pace};
 use crate::id::NodeId;
 use crate::time::Now;
 
-/// Evidence of a member's death, besides a probe of foca's without an answer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Evidence {
-    /// It did not answer the member that watches it.
-    Missed,
-    /// It was dialled and did not answer, or its connection broke. This is a kind of silence, so it
-    /// has as much time to object as a member that missed a probe.
-    Unreachable,
-    /// Its host answered that nobody listens at its port.
-    Refused,
-}
-
-impl Evidence {
-    /// How long the member is asked in private, and how long it may take to object after that.
-    fn patience(self, suspicion: Duration) -> (Duration, Duration) {
-        match self {
-            Self::Missed => (pace::PROBE_TIMEOUT - pace::PROBE_DIRECT, suspicion),
-            Self::Unreachable => (pace::PROBE_TIMEOUT, suspicion),
-            Self::Refused => (pace::EVIDENCE_PROBE, pace::EVIDENCE_SUSPICION),
-        }
-    }
-
-    /// For how long further evidence is ignored after the member answered. [`Evidence::Missed`] is
-    /// never ignored: this node found it by its own question, so nobody can forge it.
-    pub(super) fn rest(self) -> Duration {
-        match self {
-            Self::Missed => Duration::ZERO,
-            Self::Unreachable | Self::Refused => pace::EVIDENCE_REST,
-        }
-    }
-}
-
-/// Evidence that is being looked into.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Doubt {
-    pub(super) evidence: Evidence,
-}
+/// The number in the questions of this node. It matches answers to members, not to questions.
+const ANY_PROBE: u8 = 0;
 
 impl Liveness {
     /// There is evidence that `node` died. It is asked at once, directly and through others. If it
-    /// does not answer it is suspected, and declared down if it does not object: 0.3 s after a
+    /// does not answer it is suspected, and declared down if it does not object: 0.2 s after a
     /// refusal.
     pub fn evidence(&mut self, now: Now, node: NodeId, evidence: Evidence) -> Outputs {
-        self.wake(now);
-        if !self.gone {
+        if self.wake(now) {
+            if evidence == Evidence::Unreachable {
+                self.overlay.unreached(node);
+            }
             self.doubt(node, evidence);
         }
-        self.outputs()
+        self.settle()
     }
 
     pub(super) fn doubt(&mut self, node: NodeId, evidence: Evidence) {
-        let now = self.outside.now;
-        if let Some(entry) = self.members.get_mut(&node)
-            && matches!(entry.standing.state, State::Alive | State::Suspect)
-            && (evidence == Evidence::Missed || now >= entry.trusted_until)
-            && entry.doubt.is_none_or(|doubt| doubt.evidence < evidence)
-        {
-            let suspected = entry.standing.state == State::Suspect;
-            entry.doubt = Some(Doubt { evidence });
-            self.outside.timers.retain(|alarm| !alarm.doubts(node));
-            self.ask_others(node);
-            self.ask_out_of_turn(node);
-            let suspicion = pace::config(self.members.len() + 1).suspect_to_down_after;
-            let (mut probe, _) = evidence.patience(suspicion);
-            if suspected && evidence == Evidence::Refused {
-                // Whoever suspects it has asked in private, and here its port refuses, too.
-                probe = Duration::ZERO;
-            } else if self.outside.rtt(node).is_none() {
-                probe = probe.max(pace::RTT_UNMEASURED.mul_f64(1.5));
-            }
-            let wait = self.outside.patience(probe, node, 1.5);
-            self.outside.timers.set(now + wait, Alarm::Accuse(node));
-        }
-    }
-
-    /// The member answered, so it lives: drops the evidence against it.
-    pub(super) fn vindicate(&mut self, node: NodeId) {
-        let now = self.outside.now;
-        self.outside.timers.retain(|alarm| !alarm.watches(node));
-        let Some(entry) = self.members.get_mut(&node) else { return };
-        if let Some(doubt) = entry.doubt.take() {
-            entry.trust(doubt, now);
-            self.outside.timers.retain(|alarm| !alarm.doubts(node));
-        }
-    }
-
-    /// Another member says that it suspects `suspect`: this node asks it, too. So the suspect can
-    /// object at once, and if its port refuses, this node has evidence of its own and need not wait
-    /// for a verdict. Where members are many, some of them ask.
-    pub(super) fn ask_suspect(&mut self, suspect: Life, incarnation: Incarnation) {
-        if self.rng.random_range(0..self.members.len().max(1)) < pace::ASKERS {
-            self.ask(suspect, Member::new(suspect, incarnation, foca::State::Suspect));
-        }
-    }
-
-    pub(super) fn ask_out_of_turn(&mut self, node: NodeId) {
-        let Some(entry) = self.members.get(&node).filter(|entry| entry.doubt.is_some()) else {
+        let Some(claim) = self.claim(&node).filter(|claim| claim.state.is_active()) else { return };
+        let now = self.now;
+        let note = self.note(node);
+        // This node found a missed beat by its own question, so nobody can forge it.
+        let is_trusted = evidence != Evidence::Missed && now < note.trusted_until;
+        if is_trusted || note.doubt >= Some(evidence) {
             return;
-        };
-        // Other members may suspect it already. Then this question tells it so, and it can object.
-        let state = match entry.standing.state {
-            State::Suspect => foca::State::Suspect,
-            _ => foca::State::Alive,
-        };
-        if let Some(life) = entry.life {
-            self.ask(life, Member::new(life, entry.incarnation, state));
         }
-        let wait = self.outside.patience(pace::ASK_OUT_OF_TURN, node, 1.5);
-        self.outside.timers.set(self.outside.now + wait, Alarm::AskOutOfTurn(node));
+        note.doubt = Some(evidence);
+        self.ask_others(node);
+        self.ask_doubted(node);
+        let private = match evidence {
+            Evidence::Missed => pace::PROBE_THROUGH,
+            Evidence::Unreachable => pace::PROBE_TIMEOUT,
+            Evidence::Refused => pace::EVIDENCE_PROBE,
+        };
+        let private = match (evidence, claim.state, self.rtt(&node)) {
+            // Whoever suspects it has asked in private, and here its port refuses, too.
+            (Evidence::Refused, State::Suspect, _) => Duration::ZERO,
+            (_, _, None) => private.max(pace::RTT_UNMEASURED.mul_f64(1.5)),
+            _ => private,
+        };
+        self.wait_for(node, Step::Accuse, private);
+    }
+
+    /// The member answered a question, itself or through another member.
+    pub(super) fn answered(&mut self, node: NodeId) {
+        self.timers.judge_probe(node, true);
+        self.watch.forget(node);
+        self.vindicate(node);
+    }
+
+    /// The member lives: drops the evidence against it, and ignores further evidence for a while.
+    pub(super) fn vindicate(&mut self, node: NodeId) {
+        let now = self.now;
+        let note = self.note(node);
+        if note.doubt > Some(Evidence::Missed) {
+            note.trusted_until = now + pace::EVIDENCE_REST;
+        }
+        self.drop_doubt(node);
+    }
+
+    pub(super) fn drop_doubt(&mut self, node: NodeId) {
+        self.note(node).doubt = None;
+        self.timers.cancel_all(node, &[Step::AskWatched, Step::AskDoubted, Step::Accuse]);
+    }
+
+    /// Asks a member directly. A suspect is told that it is suspected, so that it can object.
+    pub(super) fn ask(&mut self, node: NodeId) {
+        let suspicion = self.claim(&node).filter(|claim| claim.state == State::Suspect);
+        self.tried(node).probes += 1;
+        self.send(node, Message::Ping(ANY_PROBE), suspicion.into_iter().collect());
+    }
+
+    pub(super) fn ask_doubted(&mut self, node: NodeId) {
+        self.ask(node);
+        self.wait_for(node, Step::AskDoubted, pace::ASK_DOUBTED);
+    }
+
+    /// Asks a few kept members to try.
+    fn ask_others(&mut self, node: NodeId) {
+        let Some(target) = self.claim(&node) else { return };
+        let drawn = self.overlay.kept().alive.sample(&mut self.rng, pace::HELPERS + 1).copied();
+        let helpers: Vec<NodeId> = drawn.filter(|it| *it != node).take(pace::HELPERS).collect();
+        for helper in helpers {
+            let through = &mut self.tried(node).through;
+            if through.len() < pace::HELPERS_NAMED_MAX && !through.contains(&helper) {
+                through.push(helper);
+            }
+            self.send(helper, Message::PingReq(target.life, ANY_PROBE), Vec::new());
+        }
+    }
+
+    fn tried(&mut self, node: NodeId) -> &mut Tried {
+        let now = self.now;
+        &mut self.note(node).tried.get_or_insert((now, Tried::default())).1
     }
 
     /// Nobody got an answer: the member is suspected, and told so.
     pub(super) fn accuse(&mut self, node: NodeId) {
-        let Some(entry) = self.members.get(&node) else { return };
-        let (Some(doubt), Some(life), incarnation) = (entry.doubt, entry.life, entry.incarnation)
-        else {
+        let (Some(claim), Some(evidence)) = (self.claim(&node), self.note(node).doubt) else {
             return;
         };
-        let suspicion = pace::config(self.members.len() + 1).suspect_to_down_after;
-        let (_, base) = doubt.evidence.patience(suspicion);
-        self.outside.timers.retain(|alarm| !alarm.doubts(node));
-        self.apply(Member::new(life, incarnation, foca::State::Suspect), true);
-        self.outside.insist(life, incarnation);
+        self.timers.cancel_all(node, &[Step::AskDoubted]);
+        let side = self.watch.forget(node);
+        if side.is_some() && evidence != Evidence::Refused {
+            self.timers.judge_probe(node, false);
+        }
+        self.apply(claim.but(State::Suspect), Cause::Silence);
+        self.insist(node);
         self.ask_others(node);
-        let wait = self.outside.patience_of_verdict(base, node);
-        let verdict = Alarm::Verdict { suspect: life, incarnation };
-        self.outside.timers.set(self.outside.now + wait, verdict);
+        match evidence {
+            Evidence::Refused => self.await_objection(node, pace::EVIDENCE_SUSPICION),
+            _ => self.await_objection(node, pace::suspicion(self.table.len())),
+        }
+        side.into_iter().for_each(|side| self.ask_further(side));
     }
 
-    /// Asks a few other members to try.
-    fn ask_others(&mut self, node: NodeId) {
-        let Some(target) = self.members.get(&node).and_then(|entry| entry.life) else { return };
-        let mut helpers: Vec<Life> = Vec::with_capacity(pace::FANOUT);
-        let mut seen = 0;
-        // Each member that is alive is drawn with the same chance, in one pass.
-        for (other, entry) in &self.members {
-            let Some(life) = entry.life.filter(|_| entry.standing.state == State::Alive) else {
-                continue;
-            };
-            if *other == node {
-                continue;
-            }
-            seen += 1;
-            if helpers.len() < pace::FANOUT {
-                helpers.push(life);
-            } else if let Some(place) = helpers.get_mut(self.rng.random_range(0..seen)) {
-                *place = life;
-            }
+    /// Sets the time of the verdict: after `base`, or later if the way to the suspect is long, or
+    /// this host slow or perhaps deaf.
+    fn await_objection(&mut self, node: NodeId, base: Duration) {
+        let rtt = self.rtt(&node).unwrap_or(pace::RTT_UNMEASURED);
+        let wait = base.max(rtt * 4) * self.timers.verdict_multiplier();
+        self.timers.set_by(self.now + wait, Alarm::About(node, Step::Verdict));
+    }
+
+    pub(super) fn insist(&mut self, node: NodeId) {
+        self.ask(node);
+        self.wait_for(node, Step::Insist, pace::INSIST);
+    }
+
+    /// Declares a suspect down, unless it was heard from since it was suspected: then its objection
+    /// is on the way.
+    pub(super) fn condemn(&mut self, node: NodeId) {
+        let Some(seat) = self.table.seat(&node) else { return };
+        let (Some(claim), since) = (self.table.claim(seat), self.table.since(seat)) else { return };
+        let note = self.note(node);
+        if note.heard > Some(since) && note.reprieves < pace::REPRIEVES_MAX {
+            note.reprieves += 1;
+            self.ask(node);
+            return self.await_objection(node, pace::PROBE_TIMEOUT);
         }
-        for helper in helpers {
-            let header =
-                self.header(helper, Message::PingReq { target, probe_number: OUT_OF_TURN });
-            self.outside.asked_through(node, helper.node);
-            self.outside.send.push((helper.node, codec::composed(&header, None)));
+        self.apply(claim.but(State::Down), Cause::Silence);
+    }
+
+    /// Another member suspects this one. If it is kept, this node asks it, too. So the suspect can
+    /// object at once, and if its port refuses, this node has evidence of its own.
+    pub(super) fn hear_suspicion(&mut self, node: NodeId) {
+        if self.overlay.kept().has(&node) {
+            self.ask(node);
+        }
+        self.expect_verdict(node);
+    }
+
+    /// Another member says too early that a suspect is down. This node checks that itself: at once,
+    /// or a moment later if it checks many members already.
+    pub(super) fn check_verdict(&mut self, node: NodeId) {
+        if self.timers.accusations() < pace::CHECKS_MAX {
+            self.doubt(node, Evidence::Unreachable);
+            if self.note(node).doubt.is_some() {
+                // The suspect has had part of its time from the member that declared it down.
+                self.await_objection(node, pace::suspicion(self.table.len()) - pace::NEWS_APART);
+            }
+        } else {
+            self.timers.set_by(self.now + pace::PROBE_TIMEOUT, Alarm::About(node, Step::LookInto));
+        }
+    }
+
+    /// The member that accused another passes the verdict. Where it does not, because it stopped or
+    /// its change of mind got lost, this node looks into it itself, so that no suspicion lasts for
+    /// ever.
+    fn expect_verdict(&mut self, node: NodeId) {
+        let members = self.table.len();
+        let apart = pace::LOOKERS_APART * members.min(pace::LOOKERS_MAX) as u32;
+        // At the deadline this node only asks a question, so it may come too early.
+        let wait = pace::suspicion(members) * pace::VERDICT_BY_OTHERS;
+        let deadline = self.now + wait + apart.mul_f64(self.rng.random());
+        self.timers.set(deadline, Alarm::About(node, Step::LookInto));
+    }
+
+    pub(super) fn look_into(&mut self, node: NodeId) {
+        if self.timers.accusations() < pace::CHECKS_MAX {
+            self.doubt(node, Evidence::Missed);
+            self.expect_verdict(node);
+        } else {
+            self.wait_for(node, Step::LookInto, pace::PROBE_TIMEOUT);
         }
     }
 }

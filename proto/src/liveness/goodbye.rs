@@ -1,28 +1,26 @@
 //! Goodbyes: a node whose agent stops says so, and others pass its word on. The word is signed, since
 //! whoever said of another node that it left would take the care for that node from everybody.
 //!
-//! Every member that the node can reach gets its word from the node itself. Each passes it on once, to
+//! Every kept member gets the word from the node itself. Each passes it on once, to
 //! a few others, for those that the node did not reach.
 
-use foca::Member;
-use rand::seq::IteratorRandom;
-
 use super::codec::{GOODBYE, put_life, take_life};
-use super::identity::Life;
-use super::settling::Cause;
-use super::{INCARNATION_LEFT, Liveness, Outputs, Refused, State};
-use crate::allowance::Allowance;
+use super::identity::{Claim, Life};
+use super::judging::Cause;
+use super::timers::Timers;
+use super::{Liveness, Outputs, Refused, State, Why};
+use crate::allowance::{Allowance, Bucket};
 use crate::id::NodeId;
 use crate::identity::{Domain, Keypair, SIGNATURE_LEN};
 use crate::time::Now;
 
-/// To how many members a goodbye is passed on: of those that the node itself did not reach, one in four
-/// hundred misses it, and finds out by itself.
+/// To how many members a goodbye is passed on. The next member on the ring is one of them, so only
+/// lost datagrams keep a member from hearing it.
 const PASSED_TO: usize = 6;
 
 /// How many goodbyes one member may bring, each of which is verified: as many as there are members
 /// where all are stopped at once.
-pub(super) const GOODBYES: Allowance = Allowance { per_second: 10.0, burst: 100.0 };
+const GOODBYES: Allowance = Allowance { per_second: 10.0, burst: 100.0 };
 
 /// The last word of a node in one of its lives.
 pub(super) struct Goodbye {
@@ -59,47 +57,57 @@ fn encoded(life: &Life) -> Vec<u8> {
 }
 
 impl Liveness {
-    /// Says goodbye to every member that is not away. This node is silent from then on, and asks
-    /// for no more time. `key` is its key.
+    /// Says goodbye to the kept members. This node is silent from then on, and asks for no more time.
+    /// `key` is its key.
     pub fn goodbye(&mut self, now: Now, key: &Keypair) -> Outputs {
-        self.wake(now);
-        let word = Goodbye::sign(*self.foca.identity(), key).encode();
-        let there = self.members.iter().filter(|(_, entry)| !self.gone && !entry.is_away());
-        self.outside.send.extend(there.map(|(node, _)| (*node, word.clone())));
+        if self.wake(now) {
+            let word = Goodbye::sign(self.life, key).encode();
+            let kept = self.overlay.kept().members.iter().filter(|node| self.is_active(node));
+            self.outputs.send = kept.map(|node| (*node, word.clone())).collect();
+        }
         self.gone = true;
-        self.outside.timers.retain(|_| false);
-        self.outputs()
+        self.timers = Timers::default();
+        std::mem::take(&mut self.outputs)
+    }
+
+    /// The authenticated peer `node` closed its connection with a goodbye. Others believe only the
+    /// signed goodbye, which comes besides.
+    pub fn left(&mut self, now: Now, node: NodeId) -> Outputs {
+        if self.wake(now)
+            && let Some(seat) = self.table.seat(&node)
+        {
+            match self.table.claim(seat) {
+                Some(claim) => _ = self.apply(claim.but(State::Left), Cause::Told(node)),
+                None => self.mark_unmet(seat, State::Left, Why::Goodbye),
+            }
+        }
+        self.settle()
     }
 
     /// The peer `from` brings a goodbye, its own or another member's.
-    pub(super) fn hear_goodbye(
-        &mut self,
-        from: NodeId,
-        datagram: &[u8],
-    ) -> Result<Outputs, Refused> {
+    pub(super) fn hear_goodbye(&mut self, from: NodeId, datagram: &[u8]) -> Result<(), Refused> {
         let goodbye = Goodbye::parse(datagram).ok_or(Refused::Malformed)?;
         let life = goodbye.life;
-        let leaving = self.members.get(&life.node).filter(|_| life.is_credible());
-        let (known, state) =
-            leaving.map(|e| (e.life, e.standing.state)).ok_or(Refused::Stranger)?;
-        let is_old = known > Some(life) || (known == Some(life) && state == State::Left);
-        if self.gone || is_old {
-            return Ok(self.outputs());
+        let seat = self.table.seat(&life.node).filter(|_| life.is_credible());
+        let seat = seat.filter(|_| self.table.seat(&from).is_some()).ok_or(Refused::Stranger)?;
+        let known = self.table.claim(seat).map(|claim| claim.life);
+        let passed_on = self.notes.get(&life.node).and_then(|note| note.goodbye);
+        if known > Some(life) || passed_on >= Some(life) {
+            return Ok(());
         }
-        let now = self.outside.now;
-        let bearer = self.members.get_mut(&from).ok_or(Refused::Stranger)?;
-        bearer.goodbyes.refill(GOODBYES, now);
-        if !bearer.goodbyes.take() || !goodbye.is_signed() {
+        let now = self.now;
+        let allowed = self.note(from).goodbyes.get_or_insert(Bucket::full(GOODBYES, now));
+        allowed.refill(GOODBYES, now);
+        if !allowed.take() || !goodbye.is_signed() {
             return Err(Refused::Unsigned);
         }
-        self.apply(Member::new(life, INCARNATION_LEFT, foca::State::Down), false);
-        self.settle(Cause::Told(from));
-        let others = self.members.iter().filter(|(node, entry)| {
-            ![from, life.node].contains(node) && entry.standing.state == State::Alive
-        });
-        let told = others.map(|(node, _)| *node).sample(&mut self.rng, PASSED_TO);
-        self.outside.send.extend(told.into_iter().map(|node| (node, datagram.to_vec())));
-        Ok(self.outputs())
+        self.apply(Claim { life, incarnation: 0, state: State::Left }, Cause::Told(from));
+        self.note(life.node).goodbye = Some(life);
+        self.overlay.settle();
+        let others = self.overlay.kept().relays(PASSED_TO + 1, &mut self.rng).into_iter();
+        let told = others.filter(|node| *node != from).take(PASSED_TO);
+        self.outputs.send.extend(told.map(|node| (node, datagram.to_vec())));
+        Ok(())
     }
 }
 

@@ -1,15 +1,12 @@
-//! Listening: which datagrams are heard, and what is learnt from one beside what foca reads in it.
+//! Listening: which datagrams are heard, what is believed of them, and what is answered.
 
-use foca::{Header, Member, Message};
-
-use super::codec::GOODBYE;
-use super::codec::Opened;
-use super::doubt::{Doubt, Evidence};
-use super::identity::Life;
-use super::outside::OUT_OF_TURN;
-use super::settling::{Cause, state_of};
-use super::{Entry, Liveness, Outputs, Refused, State, pace};
+use super::codec::{BEAT, Beat, Datagram, GOODBYE, Message};
+use super::identity::{Claim, Incarnation, Life};
+use super::judging::Cause;
+use super::{Evidence, Liveness, Outputs, Refused, State, pace};
+use crate::allowance::Bucket;
 use crate::id::NodeId;
+use crate::overlay::Seat;
 use crate::time::Now;
 
 impl Liveness {
@@ -18,121 +15,196 @@ impl Liveness {
     /// # Errors
     /// [`Refused`], for bytes of any content and length; nothing changed.
     pub fn heard(&mut self, now: Now, from: NodeId, datagram: &[u8]) -> Result<Outputs, Refused> {
-        self.wake(now);
-        if datagram.first() == Some(&GOODBYE) {
-            return self.hear_goodbye(from, datagram);
+        if self.wake(now) {
+            match datagram.first() {
+                Some(&GOODBYE) => self.hear_goodbye(from, datagram)?,
+                Some(&BEAT) => {
+                    let beat = Beat::parse(from, datagram).map_err(|_| Refused::Malformed)?;
+                    self.require_member(&beat.life)?;
+                    if self.hear_sender(beat.life, beat.incarnation, None) {
+                        self.hear_beat(&beat);
+                    }
+                }
+                _ => self.hear(from, Datagram::parse(datagram).map_err(|_| Refused::Malformed)?)?,
+            }
         }
-        let opened = Opened::parse(datagram).map_err(|_| Refused::Malformed)?;
-        let Header { src, src_incarnation, dst, message } = &opened.header;
-        if src.node != from || dst.node != self.me {
+        Ok(self.settle())
+    }
+
+    fn require_member(&self, life: &Life) -> Result<(), Refused> {
+        self.table
+            .seat(&life.node)
+            .filter(|_| life.is_credible())
+            .map(drop)
+            .ok_or(Refused::Stranger)
+    }
+
+    fn hear(&mut self, from: NodeId, datagram: Datagram) -> Result<(), Refused> {
+        let Datagram { src, incarnation, dst, message, claims } = datagram;
+        if src.node != from || dst.node != self.life.node {
             return Err(Refused::Misattributed);
         }
-        let about = match message {
-            Message::PingReq { target: life, .. }
-            | Message::IndirectPing { origin: life, .. }
-            | Message::IndirectAck { target: life, .. }
-            | Message::ForwardedAck { origin: life, .. } => Some(life.node),
-            _ => None,
-        };
-        let known = |node: NodeId| self.members.contains_key(&node);
-        if !src.is_credible() || !known(from) || !about.is_none_or(known) {
-            return Err(Refused::Stranger);
-        }
-        if self.gone {
-            return Ok(self.outputs());
+        self.require_member(&src)?;
+        if let Message::PingReq(about, _)
+        | Message::IndirectPing(about, _)
+        | Message::IndirectAck(about, _)
+        | Message::ForwardedAck(about, _) = &message
+        {
+            self.table.seat(&about.node).ok_or(Refused::Stranger)?;
         }
 
-        self.outlive(&opened);
-        let bytes = opened.read_as(|member| self.believed(member));
-        let now = self.outside.now;
-        if let Message::Ack(number) = message {
-            self.outside.answered(from, *number);
-            if *number == OUT_OF_TURN {
-                self.vindicate(from);
-            }
+        self.outlive(&dst);
+        if message == Message::TurnUndead && dst == self.life {
+            self.renew();
         }
-        if let (Message::ForwardedAck { probe_number, .. }, Some(origin)) = (message, about) {
-            self.outside.answered_through(origin, *probe_number);
-            if *probe_number == OUT_OF_TURN {
-                self.vindicate(origin);
-            }
-            if let Some(entry) = self.members.get_mut(&origin)
-                && entry.standing.heard.is_none_or(|heard| heard + pace::PROBE_TIMEOUT < now)
-            {
-                entry.standing.through = Some(from);
-            }
+        if !self.hear_sender(src, incarnation, Some(&message)) {
+            return Ok(());
         }
-        self.outside.heard_of(from);
-        let entry = self.members.get_mut(&from).expect("it is known, as checked above");
-        entry.standing.heard = Some(now);
-        entry.standing.through = None;
-        // A peer that believed us down sends Announce or TurnUndead. A freshly started one
-        // announces too; its new `Life` tells it apart.
-        entry.missed_us |=
-            entry.is_away() && matches!(message, Message::Announce | Message::TurnUndead);
-        self.touch(&Member::new(*src, *src_incarnation, foca::State::Alive));
-        for member in &opened.members {
-            self.touch(member);
+        if message == Message::Feed {
+            self.contradict(from, &claims);
         }
-        // foca's errors here are a peer's mistakes that do no harm, such as a probe that comes
-        // back to where it began.
-        let _ = self.foca.handle_data(&bytes, &mut self.outside);
-        if dst.boot < self.foca.identity().boot && *message != Message::Announce {
-            // The peer asks the agent that ran here before, and may be about to call it down.
-            let _ = self.foca.announce(*src, &mut self.outside);
+        for claim in claims {
+            self.hear_claim(from, claim, message == Message::Feed);
         }
-        self.settle(Cause::Told(from));
-        for member in opened.members.iter().filter(|member| member.state() == foca::State::Down) {
-            let node = member.id().node;
-            let entry = self.members.get(&node);
-            if entry.is_some_and(|entry| entry.standing.state == State::Suspect) {
-                self.doubt(node, Evidence::Unreachable);
-            }
+        // The peer does not know this node's present life, and may be about to call it down. Every
+        // answer tells it.
+        let answers_peer = matches!(message, Message::Ping(_) | Message::Announce(_));
+        if dst != self.life && !answers_peer && message != Message::Feed {
+            self.send(from, Message::Feed, Vec::new());
         }
-        Ok(self.outputs())
+        self.answer(src, message);
+        Ok(())
     }
 
-    /// What this node takes a peer's word about a member for. That a member is down counts only once
-    /// it has been suspect about as long as silence takes to condemn: whoever finds it says that
-    /// first, and the member has the time to object. Where the member's port refuses this node, too,
-    /// and no answer comes through others, that time is short. If the verdict comes earlier, this
-    /// node looks into it itself. So nobody puts out a member that answers.
-    fn believed(&self, told: &Member<Life>) -> Option<Member<Life>> {
-        let life = *told.id();
-        if life == *self.foca.identity() {
-            return Some(told.clone());
-        }
-        let entry = self.members.get(&life.node).filter(|_| life.is_credible())?;
-        match state_of(told.state(), told.incarnation()) {
-            State::Left => None,
-            State::Down if !self.had_time_to_object(entry) => {
-                Some(Member::new(life, told.incarnation(), foca::State::Suspect))
+    /// Takes note that a member spoke. Answers whether it is listened to: a life that is down or over
+    /// is only told so.
+    fn hear_sender(
+        &mut self,
+        life: Life,
+        incarnation: Incarnation,
+        said: Option<&Message>,
+    ) -> bool {
+        let (node, now) = (life.node, self.now);
+        // A peer that took this node for down seeks it, or tells it so. A freshly started one seeks
+        // it too; its new life tells it apart.
+        let missed_us = matches!(said, Some(Message::Announce(_) | Message::TurnUndead));
+        let missed_us = missed_us && self.claim(&node).is_some_and(|it| !it.state.is_active());
+        let note = self.note(node);
+        (note.heard, note.through, note.tried) = (Some(now), None, None);
+        note.missed_us |= missed_us;
+        self.apply(Claim { life, incarnation, state: State::Alive }, Cause::Told(node));
+        match self.claim(&node) {
+            // The answer is addressed to the later life, which a rolled-back node then outlives.
+            Some(known) if known.life > life && said == Some(&Message::Feed) => {}
+            Some(known) if known.life > life => self.send(node, Message::Feed, Vec::new()),
+            Some(known) if !known.state.is_active() => {
+                self.send(node, Message::TurnUndead, Vec::new());
             }
-            _ => Some(told.clone()),
-        }
-    }
-
-    /// Takes up a later life if a peer speaks of a life of this node that is later than the present
-    /// one: this node's disk and boot number were rolled back, and nobody would listen to it.
-    fn outlive(&mut self, opened: &Opened<'_>) {
-        let told = opened.members.iter().map(|member| *member.id());
-        let latest = told.filter(|life| life.node == self.me).chain([opened.header.dst]).max();
-        if let Some(life) = latest.and_then(|latest| self.foca.identity().beyond(&latest)) {
-            let _ = self.foca.change_identity(life, &mut self.outside);
-            self.outside.renewed = true;
-        }
-    }
-
-    /// Whether a member is away, or was suspected long enough ago to have said that it lives.
-    fn had_time_to_object(&self, entry: &Entry) -> bool {
-        let objection = match entry.doubt {
-            Some(Doubt { evidence: Evidence::Refused }) => pace::OBJECTION,
             _ => {
-                let suspicion = pace::config(self.members.len() + 1).suspect_to_down_after;
-                suspicion.saturating_sub(pace::NEWS_APART)
+                self.hear_watched(node);
+                return true;
             }
+        }
+        false
+    }
+
+    /// Tells a peer which of the lives that it takes for alive are down here. Its own predecessor may
+    /// not know of them.
+    fn contradict(&mut self, peer: NodeId, claims: &[Claim]) {
+        let is_down = |claim: &Claim| {
+            let known = self.claim(&claim.life.node).filter(|_| claim.state.is_active());
+            known.filter(|known| known.life >= claim.life && !known.state.is_active())
         };
-        let is_suspect = entry.standing.state == State::Suspect;
-        entry.is_away() || (is_suspect && self.outside.now >= entry.standing.since + objection)
+        let down: Vec<Claim> = claims.iter().filter_map(is_down).collect();
+        if !down.is_empty() {
+            self.send(peer, Message::Feed, down);
+        }
+    }
+
+    /// Whether this node passes something of `from` on to `to`. That may take a handshake, unless `to`
+    /// is kept.
+    fn forwards(&mut self, from: NodeId, to: NodeId) -> bool {
+        let now = self.now;
+        self.overlay.kept().has(&to) || {
+            let left = self.note(from).forwards.get_or_insert(Bucket::full(pace::FORWARDS, now));
+            left.refill(pace::FORWARDS, now);
+            left.take()
+        }
+    }
+
+    fn answer(&mut self, src: Life, message: Message) {
+        if let Message::PingReq(to, _) | Message::IndirectAck(to, _) = &message
+            && !self.forwards(src.node, to.node)
+        {
+            return;
+        }
+        let mut send = |to: Life, message| self.send(to.node, message, Vec::new());
+        match message {
+            Message::Ping(number) => send(src, Message::Ack(number)),
+            Message::PingReq(target, number) => send(target, Message::IndirectPing(src, number)),
+            Message::IndirectPing(origin, number) => {
+                send(src, Message::IndirectAck(origin, number));
+            }
+            Message::IndirectAck(origin, number) => {
+                send(origin, Message::ForwardedAck(src, number));
+            }
+            Message::Ack(_) => self.answered(src.node),
+            Message::ForwardedAck(target, _) => {
+                let now = self.now;
+                let note = self.note(target.node);
+                if note.heard.is_none_or(|heard| heard + pace::PROBE_TIMEOUT < now) {
+                    note.through = Some(src.node);
+                }
+                note.tried = None;
+                self.answered(target.node);
+            }
+            Message::Announce(wanted) => self.feed(src.node, wanted),
+            Message::Feed | Message::Gossip | Message::TurnUndead => {}
+        }
+    }
+
+    /// Takes in what the peer `from` says of a member; `is_old` if the peer does not bring it as news.
+    ///
+    /// That a member is down counts only once it has been suspect about as long as silence takes to
+    /// condemn: whoever finds it says that first, and the member has the time to object. If the
+    /// verdict comes earlier, this node looks into it itself. So nobody puts out a member that
+    /// answers.
+    fn hear_claim(&mut self, from: NodeId, claim: Claim, is_old: bool) {
+        let (node, cause) = (claim.life.node, Cause::Told(from));
+        if node == self.life.node {
+            return self.object(claim);
+        }
+        if !claim.life.is_credible() {
+            return;
+        }
+        if claim.state.is_active() {
+            self.apply(claim, cause);
+            return;
+        }
+        let Some(seat) = self.table.seat(&node) else { return };
+        let is_active = self.table.state(seat).is_active();
+        if is_old || claim.state == State::Left {
+            if is_active {
+                self.challenge(claim.life);
+            }
+        } else if !is_active || self.had_time_to_object(seat, &claim) {
+            self.apply(claim, cause);
+        } else {
+            self.apply(claim.but(State::Suspect), cause);
+            if self.table.claim(seat) == Some(claim.but(State::Suspect)) {
+                self.check_verdict(node);
+            }
+        }
+    }
+
+    /// Whether a member was suspected long enough ago to have answered this verdict. Where its port
+    /// refuses this node, too, and no answer comes through others, that time is short.
+    fn had_time_to_object(&self, seat: Seat, verdict: &Claim) -> bool {
+        let objection = match self.notes.get(&verdict.life.node).and_then(|note| note.doubt) {
+            Some(Evidence::Refused) => pace::OBJECTION,
+            _ => pace::suspicion(self.table.len()) - pace::NEWS_APART,
+        };
+        self.table.claim(seat) == Some(verdict.but(State::Suspect))
+            && self.now >= self.table.since(seat) + objection
     }
 }

@@ -1,7 +1,6 @@
 //! What SWIM takes for a member: a node in one of its lives.
 
-use foca::Identity;
-
+use super::State;
 use crate::id::NodeId;
 
 /// The boot number of a node that the roster names and that was not met yet. No agent starts with
@@ -45,23 +44,42 @@ impl Life {
         self.boot != BOOT_UNMET && self.boot < BOOT_MAX && self.renewal < u32::MAX
     }
 
-    fn successor(&self) -> Option<Self> {
+    /// The life that the node takes up when it was declared down wrongly.
+    pub(super) fn successor(&self) -> Option<Self> {
         Some(Self { renewal: self.renewal.checked_add(1)?, ..*self })
     }
 }
 
-impl Identity for Life {
-    type Addr = NodeId;
+/// How often a node objected to a suspicion in one of its lives.
+pub(super) type Incarnation = u16;
 
-    fn renew(&self) -> Option<Self> {
-        self.successor()
+/// The incarnation under which a node that said goodbye is told as down. No node reaches it by
+/// objecting.
+pub(super) const INCARNATION_LEFT: Incarnation = Incarnation::MAX;
+
+/// What is said of a member. The state is never [`State::Unknown`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Claim {
+    pub(super) life: Life,
+    pub(super) incarnation: Incarnation,
+    pub(super) state: State,
+}
+
+impl Claim {
+    /// The same claim with another state.
+    pub(super) fn but(self, state: State) -> Self {
+        Self { state, ..self }
     }
 
-    fn addr(&self) -> NodeId {
-        self.node
-    }
-
-    fn win_addr_conflict(&self, adversary: &Self) -> bool {
-        (self.boot, self.renewal) > (adversary.boot, adversary.renewal)
+    /// Whether this claim counts in place of the `known` one (SWIM, section 4.2).
+    pub(super) fn overrides(&self, known: &Self) -> bool {
+        if self.life != known.life {
+            return self.life > known.life;
+        }
+        match (known.state, self.state) {
+            (State::Down | State::Left, _) => false,
+            (_, State::Left) => true,
+            _ => (self.incarnation, self.state) > (known.incarnation, known.state),
+        }
     }
 }

@@ -1,76 +1,77 @@
-//! Which members are alive: SWIM over datagrams, by the crate `foca`, among the members that the
-//! roster names.
+//! Which members are alive, among the members that the roster names.
 //!
-//! What this module promises beyond foca:
+//! Neighbours on a ring watch each other (`watch`). A member that falls silent is asked, directly
+//! and through others, then suspected, and then declared down unless it objects (`doubt`): so far
+//! this is SWIM (Das, Gupta, Motivala: "SWIM: Scalable Weakly-consistent Infection-style Process
+//! Group Membership Protocol", 2002). News travel over the connections that [`crate::overlay`] keeps
+//! (`news`), and neighbours compare what they believe, so that lost news are repaired.
+//!
+//! What this module promises:
 //! - Only members that the roster names are heard, asked or spoken of. A removed node stays out,
 //!   whatever others gossip, and every datagram names the peer that it came from as its sender.
+//! - Each member is watched by two others, whatever the number of members.
 //! - A member that the roster names is sought until it is met, and a member that is away is sought
-//!   for ever, at a bounded rate: any partition heals by itself.
+//!   for ever, at a bounded rate: any partition heals by itself (`seeking`).
 //! - A node that was declared down wrongly, or whose disk and boot number were rolled back, comes
 //!   back by itself under a later life.
-//! - A host that stood still does not hold its own deafness against others (see [`timers`]).
+//! - A host that stood still does not hold its own deafness against others (`timers`).
 //! - Evidence of a death, such as a refused port, makes this node ask sooner, and is never a
 //!   verdict by itself.
-//! - Nobody but a node itself says that it left ([`goodbye`]).
-//! - A member that falls silent is asked by another member within a bounded time (see [`watch`]).
-//! - An idle Data Center sends two probes and two answers per node and period, and nothing
-//!   else.
-//! - An input costs what it touches. Only this grows with the number of members: foca's own search
-//!   by address, once for each piece of news, the draw of helpers when a member is doubted, and
-//!   asking around while members are not met yet.
+//! - Nobody but a node itself says that it left (`goodbye`).
+//! - An idle node sends one beat of 23 bytes every 0.7 s, and one more every 6 s.
+//! - A member with which nothing happens takes 25 bytes of memory.
 //!
 //! The core holds no clock: every input says what time it is, and [`Liveness::next_deadline`] when
 //! [`Liveness::expired`] is to be called. A later call does no harm.
 
-mod alarms;
 mod codec;
 mod doubt;
 mod goodbye;
 mod hearing;
 mod identity;
-mod outside;
+mod judging;
+mod news;
 mod pace;
 mod seeking;
-mod settling;
 mod standing;
-mod taught;
+mod table;
 #[cfg(test)]
 mod tests;
 mod timers;
 mod watch;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use foca::{Foca, Header, Incarnation, Member, Message, NoCustomBroadcast};
-use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use self::codec::Wire;
-use self::doubt::Doubt;
-use self::identity::{BOOT_UNMET, Life};
-use self::outside::{OUT_OF_TURN, Outside};
-use self::settling::Cause;
-use crate::allowance::Bucket;
+use self::codec::{Datagram, Message};
+use self::identity::{BOOT_UNMET, Claim, Incarnation, Life};
+use self::news::News;
+use self::seeking::Seeking;
+use self::table::{Note, Table};
+use self::timers::{Alarm, Step, Timers};
+use self::watch::Watch;
 use crate::id::NodeId;
+use crate::overlay::{Kept, Overlay, Ring};
 use crate::time::Now;
 
-pub use self::codec::{DATAGRAM_MAX, can_wait};
-pub use self::doubt::Evidence;
-pub use self::standing::{LivenessEvent, Return, Standing, State, Tried, Why};
-
-/// The incarnation under which foca holds a node for down that left on its own accord: no node reaches
-/// it by objecting to suspicions. What others say under it is not heard.
-const INCARNATION_LEFT: Incarnation = Incarnation::MAX;
+pub use self::codec::DATAGRAM_MAX;
+pub use self::standing::{Evidence, LivenessEvent, Return, Standing, State, Tried, Why};
 
 /// What is to be done after an input.
 #[derive(Debug, Default, PartialEq, Eq)]
 #[must_use]
 pub struct Outputs {
-    /// Datagrams of at most [`DATAGRAM_MAX`] bytes. They may be lost, and are dropped where there
-    /// is no connection.
+    /// Datagrams of at most [`DATAGRAM_MAX`] bytes. They may be lost. Where there is no connection,
+    /// one is opened.
     pub send: Vec<(NodeId, Vec<u8>)>,
-    /// What changed, in the order of the nodes' ids.
+    /// One more datagram, which gets no answer. If the transport confirms its packet, call
+    /// [`Liveness::confirmed`] before the next [`Liveness::expired`]; otherwise the member is asked.
+    pub beat: Option<(NodeId, Vec<u8>)>,
+    /// A member whose replica seems to hold something else: see [`Liveness::mark`].
+    pub differs: Option<NodeId>,
+    /// What changed.
     pub notify: Vec<LivenessEvent>,
 }
 
@@ -93,180 +94,181 @@ pub enum Refused {
 
 /// The failure detector of one node.
 pub struct Liveness {
-    me: NodeId,
-    foca: Foca<Life, Wire, StdRng, NoCustomBroadcast>,
-    outside: Outside,
-    /// Draws the members that are asked to try, where foca does not.
+    life: Life,
+    incarnation: Incarnation,
+    now: Duration,
     rng: StdRng,
-    /// Every member that the roster names, but this node.
-    members: BTreeMap<NodeId, Entry>,
-    /// Whether [`timers::Alarm::Gossip`] is set.
-    gossiping: bool,
-    /// Whether [`timers::Alarm::Watch`] is set.
-    watching: bool,
-    /// When news were passed on last.
-    gossiped: Option<Duration>,
-    /// Whether [`timers::Alarm::Seek`] is set, and for when.
-    seeking: Option<Duration>,
-    /// The members that are away, by when they were last asked.
-    away: BTreeSet<(Duration, NodeId)>,
-    /// How many members are [`State::Unknown`].
-    unknown: usize,
-    /// When a member was last found to be away.
-    away_since: Duration,
-    /// The members of whom foca may have heard news that [`Liveness::settle`] did not see yet.
-    touched: BTreeSet<NodeId>,
+    timers: Timers,
+    table: Table,
+    /// For the members with which this node has had to do. Bounded by the roster.
+    notes: BTreeMap<NodeId, Note>,
+    overlay: Overlay,
+    watch: Watch,
+    news: News,
+    seeking: Seeking,
     /// Whether this node said goodbye. It is silent from then on.
     gone: bool,
-    notify: Vec<LivenessEvent>,
-}
-
-/// A member, and what is needed to judge it.
-struct Entry {
-    standing: Standing,
-    life: Option<Life>,
-    incarnation: Incarnation,
-    /// The evidence against it, while this node looks into it or until the member is alive again.
-    doubt: Option<Doubt>,
-    /// Until when evidence against it is ignored, because it answered in spite of earlier evidence.
-    trusted_until: Duration,
-    /// Whether it took this node for lost while it was away.
-    missed_us: bool,
-    reprieves: u8,
-    /// When it was last asked while away.
-    sought: Duration,
-    /// How many goodbyes it may bring.
-    goodbyes: Bucket,
+    outputs: Outputs,
 }
 
 impl Liveness {
     /// The detector of node `me` in its start number `boot`, which is larger than any before and
-    /// not zero.
-    pub fn new(me: NodeId, boot: u64, mut rng: StdRng) -> Self {
-        let life = Life { node: me, boot: boot.max(BOOT_UNMET + 1), renewal: 0 };
+    /// not zero. It keeps at most `kept_max` members: see [`crate::overlay`].
+    pub fn new(me: NodeId, boot: u64, kept_max: usize, rng: StdRng) -> Self {
         Self {
-            me,
-            rng: StdRng::from_rng(&mut rng),
-            foca: Foca::new(life, pace::config(1), rng, Wire),
-            outside: Outside::default(),
-            members: BTreeMap::new(),
-            gossiping: false,
-            watching: false,
-            gossiped: None,
-            seeking: None,
-            away: BTreeSet::new(),
-            unknown: 0,
-            away_since: Duration::ZERO,
-            touched: BTreeSet::new(),
+            life: Life { node: me, boot: boot.max(BOOT_UNMET + 1), renewal: 0 },
+            incarnation: 0,
+            now: Duration::ZERO,
+            rng,
+            timers: Timers::default(),
+            table: Table::new(me),
+            notes: BTreeMap::new(),
+            overlay: Overlay::new(me, kept_max),
+            watch: Watch::default(),
+            news: News::default(),
+            seeking: Seeking::default(),
             gone: false,
-            notify: Vec::new(),
+            outputs: Outputs::default(),
         }
     }
 
     /// How every member but this node stands, by id.
     pub fn standings(&self) -> impl Iterator<Item = (NodeId, Standing)> {
-        self.members.iter().map(|(node, entry)| {
-            (*node, Standing { rtt: self.outside.rtt(*node), ..entry.standing.clone() })
+        self.table.others().map(|seat| {
+            let node = self.table.id(seat);
+            (node, self.table.standing(seat, self.notes.get(&node)))
         })
+    }
+
+    /// The members with which this node keeps a connection. It may change with every input.
+    pub fn kept(&self) -> &Kept {
+        self.overlay.kept()
     }
 
     /// When [`Liveness::expired`] is to be called, on the clock of [`Now::mono`]. It changes with
     /// every input.
     pub fn next_deadline(&self) -> Option<Duration> {
-        self.outside.timers.next_deadline()
+        self.timers.next_deadline()
     }
 
     /// By how much this host is slower than it should be, from 1 to 9: Lifeguard's local health
     /// multiplier. Work that can wait should wait as many times longer.
     pub fn local_health_multiplier(&self) -> u32 {
-        self.outside.timers.multiplier()
+        self.timers.multiplier()
     }
 
-    /// A connection with `node` stands: if it was away it is asked at once.
-    pub fn met(&mut self, now: Now, node: NodeId) -> Outputs {
-        self.wake(now);
-        let away = self.members.get(&node).is_some_and(Entry::is_away);
-        if away && !self.gone {
-            self.announce_to(node);
-        }
-        self.outputs()
-    }
-
-    /// The authenticated peer `node` said goodbye.
-    pub fn left(&mut self, now: Now, node: NodeId) -> Outputs {
-        self.wake(now);
-        if self.gone {
-            return self.outputs();
-        }
-        if let Some(entry) = self.members.get(&node) {
-            match entry.life {
-                // Others believe only the node's own word, which comes besides.
-                Some(life) => {
-                    self.apply(Member::new(life, INCARNATION_LEFT, foca::State::Down), false);
-                }
-                None => self.change(node, State::Left, Why::Goodbye),
+    /// The roster names these members; this node may be among them or not.
+    pub fn members(&mut self, now: Now, ring: Ring) -> Outputs {
+        if self.wake(now) {
+            if self.table.len() == 1 {
+                self.timers.presume_late(pace::health_at_start(ring.ids().len()));
             }
-            self.settle(Cause::Told(node));
+            let queued = self.news.take_queued(&mut self.table);
+            for node in self.table.reseat(ring, self.now) {
+                self.notes.remove(&node);
+                self.timers.cancel_all(node, &Step::ALL);
+                self.timers.forget(node);
+                self.watch.forget(node);
+            }
+            self.overlay.members(self.table.ring().clone(), |seat| self.table.presence(seat));
+            queued.into_iter().for_each(|node| self.spread(node));
+            self.begin_seeking();
         }
-        self.outputs()
+        self.settle()
+    }
+
+    /// A connection with `node` stands, with this round trip. If the member was away, it is asked at
+    /// once.
+    pub fn met(&mut self, now: Now, node: NodeId, rtt: Duration) -> Outputs {
+        if self.wake(now) && self.table.seat(&node).is_some() {
+            self.overlay.measured(node, rtt);
+            self.note(node).through = None;
+            if !self.is_active(&node) {
+                self.announce_to(node);
+            }
+        }
+        self.settle()
     }
 
     /// The time of [`Liveness::next_deadline`] has come, or is past.
     pub fn expired(&mut self, now: Now) -> Outputs {
         self.wake(now);
-        while let Some(alarm) = self.outside.timers.due(self.outside.now) {
-            self.serve(alarm);
-            // The next alarm may depend on what this one changed.
-            self.settle(Cause::Silence);
+        while let Some(alarm) = self.timers.due(self.now) {
+            // An alarm may depend on what the one before it changed.
+            self.overlay.settle();
+            match alarm {
+                Alarm::Beat => self.beat(),
+                Alarm::Expect => self.miss_beat(),
+                Alarm::Gossip => self.gossip(),
+                Alarm::Seek => self.seek(),
+                Alarm::GiveUp => self.give_up(),
+                Alarm::Challenges => self.follow_challenges(),
+                Alarm::About(node, Step::AskWatched) => self.ask_watched(node),
+                Alarm::About(node, Step::AskDoubted) => self.ask_doubted(node),
+                Alarm::About(node, Step::Accuse) => self.accuse(node),
+                Alarm::About(node, Step::Insist) => self.insist(node),
+                Alarm::About(node, Step::Verdict) => self.condemn(node),
+                Alarm::About(node, Step::LookInto) => self.look_into(node),
+            }
         }
-        self.outputs()
+        self.settle()
     }
 
-    /// Asks a member directly, and tells it `news`.
-    fn ask(&mut self, life: Life, news: Member<Life>) {
-        let header = self.header(life, Message::Ping(OUT_OF_TURN));
-        self.outside.asked_directly(life.node);
-        self.outside.send.push((life.node, codec::composed(&header, Some(&news))));
-    }
-
-    fn apply(&mut self, member: Member<Life>, spread: bool) {
-        self.touch(&member);
-        self.foca
-            .apply_many([member].into_iter(), spread, &mut self.outside)
-            .expect("members have a binary form that fits");
-    }
-
-    fn header(&self, dst: Life, message: Message<Life>) -> Header<Life> {
-        Header {
-            src: *self.foca.identity(),
-            src_incarnation: self.outside.incarnation,
-            dst,
-            message,
-        }
-    }
-
-    fn wake(&mut self, now: Now) {
+    /// Takes note of the time. Answers whether this node still takes part.
+    fn wake(&mut self, now: Now) -> bool {
         // A clock that goes back is a mistake of the shell; standing still is the harmless reading.
-        self.outside.now = self.outside.now.max(now.mono);
-        self.outside.timers.notice_stall(self.outside.now);
+        self.now = self.now.max(now.mono);
+        self.timers.notice_stall(self.now);
+        !self.gone
     }
 
-    fn outputs(&mut self) -> Outputs {
-        Outputs {
-            send: std::mem::take(&mut self.outside.send),
-            notify: std::mem::take(&mut self.notify),
+    /// Ends an input: sets the alarms that the new state asks for.
+    fn settle(&mut self) -> Outputs {
+        if !self.gone {
+            self.overlay.settle();
+            self.keep_watch();
+            self.keep_gossiping();
+            self.keep_seeking();
         }
-    }
-}
-
-impl Entry {
-    fn is_away(&self) -> bool {
-        matches!(self.standing.state, State::Unknown | State::Down | State::Left)
+        std::mem::take(&mut self.outputs)
     }
 
-    /// The member answered in spite of evidence against it: further evidence is ignored for a
-    /// while.
-    fn trust(&mut self, doubt: Doubt, now: Duration) {
-        self.trusted_until = self.trusted_until.max(now + doubt.evidence.rest());
+    fn note(&mut self, node: NodeId) -> &mut Note {
+        self.notes.entry(node).or_default()
+    }
+
+    /// What this node believes of another member, if it knows one of its lives.
+    fn claim(&self, node: &NodeId) -> Option<Claim> {
+        self.table.claim(self.table.seat(node)?)
+    }
+
+    fn own_claim(&self) -> Claim {
+        Claim { life: self.life, incarnation: self.incarnation, state: State::Alive }
+    }
+
+    fn is_active(&self, node: &NodeId) -> bool {
+        self.claim(node).is_some_and(|claim| claim.state.is_active())
+    }
+
+    fn send(&mut self, node: NodeId, message: Message, claims: Vec<Claim>) {
+        let dst = self.claim(&node).map_or(Life::unmet(node), |claim| claim.life);
+        let (src, incarnation) = (self.life, self.incarnation);
+        self.outputs
+            .send
+            .push((node, Datagram { src, incarnation, dst, message, claims }.encode()));
+    }
+
+    /// Sets an alarm about a member: after `base`, or later if the way to the member is long or this
+    /// host is slow.
+    fn wait_for(&mut self, node: NodeId, step: Step, base: Duration) {
+        self.timers.set(self.now + self.patience(base, &node), Alarm::About(node, step));
+    }
+
+    fn patience(&self, base: Duration, node: &NodeId) -> Duration {
+        base.max(self.rtt(node).unwrap_or_default().mul_f64(1.5)) * self.timers.multiplier()
+    }
+
+    fn rtt(&self, node: &NodeId) -> Option<Duration> {
+        self.overlay.rtt(node).map(|rtt| rtt.min(pace::RTT_MAX))
     }
 }

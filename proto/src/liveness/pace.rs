@@ -1,25 +1,41 @@
 //! How fast liveness is judged, and why: all durations and bounds of the detector.
 //!
-//! SWIM (Das, Gupta, Motivala: "SWIM: Scalable Weakly-consistent Infection-style Process Group
-//! Membership Protocol", 2002) probes one random member per period, asks others to try when it does
-//! not answer, and suspects before it declares; the time for suspicion grows with log N, as news
-//! spread in log N rounds. A node that falls silent is asked after 0.2 s in the mean, by a random
-//! probe or by the member that watches it. It is suspected 0.3 s later and declared down after 0.9
-//! s of suspicion, and all know of it 0.1 s after that.
+//! One of its two watchers misses a silent member after 0.25 s in the mean. The member is suspected
+//! 0.3 s later and declared down after 0.9 s of suspicion, and all know of it at once.
 
-use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
 
-use foca::Config;
+use super::codec::CLAIMS_MAX;
+use crate::allowance::Allowance;
+use crate::backoff::Backoff;
 
-use super::codec::DATAGRAM_MAX;
+/// How often a beat is sent. With their confirmations, a node sends and receives 5.7 packets in a
+/// second.
+pub(super) const BEAT: Duration = Duration::from_millis(700);
 
-/// One member is probed per period.
-pub(super) const PROBE_PERIOD: Duration = Duration::from_millis(600);
+/// How late a beat may come before its sender is asked.
+pub(super) const BEAT_LATE: Duration = Duration::from_millis(40);
 
-/// A member that did not answer its probe by then, directly or through others, is suspect, and the
-/// next member is probed at once.
+/// How often a node visits one of its other kept members. Among 48 members, each pair speaks about
+/// every two and a half minutes.
+pub(super) const VISIT: Duration = Duration::from_secs(6);
+
+/// How often a watched member is asked before other members are asked to try, and how long each
+/// answer may take. QUIC may hold back the confirmation of a beat for 25 ms.
+pub(super) const WATCH_ASKS: u8 = 2;
+pub(super) const ASK_WATCHED: Duration = Duration::from_millis(65);
+
+/// How long other members have to try after that.
+pub(super) const PROBE_THROUGH: Duration = Duration::from_millis(170);
+
+/// A member that gives no answer in this time, directly or through others, is suspect.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// From how many members a sign of life is awaited at once, where many neighbours are silent.
+pub(super) const AWAITED_MAX: usize = 64;
+
+/// How many members a node checks at once because of what other members say.
+pub(super) const CHECKS_MAX: usize = 8;
 
 /// The longest round trip that is believed. Waits grow with the round trip, and a member that
 /// answers late, for whatever reason, must not delay the judgement on others.
@@ -29,50 +45,28 @@ pub(super) const RTT_MAX: Duration = Duration::from_millis(600);
 /// member that is far away must have the time to object.
 pub(super) const RTT_UNMEASURED: Duration = Duration::from_millis(100);
 
-/// After this time without an answer, other members are asked to try.
-pub(super) const PROBE_DIRECT: Duration = Duration::from_millis(130);
-
-/// A probe that is not answered is sent again after this time.
-pub(super) const ASK_AGAIN: Duration = Duration::from_millis(50);
-
-/// How often a probe is sent again at most. With 10 % of datagrams lost, two in ten probes would
-/// fail on the direct way if they were sent once; sent five times, not one in a thousand fails.
-pub(super) const ASK_AGAIN_MAX: u8 = 4;
-
-/// Each member asks the next member by id this often, besides its probes.
-pub(super) const WATCH_PERIOD: Duration = Duration::from_millis(600);
-
-/// How often the watched member is asked each time, and how long each answer may take: together as
-/// long as a probe waits before other members are asked to try.
-pub(super) const WATCH_ASKS: u8 = 2;
-pub(super) const ASK_WATCHED: Duration = Duration::from_millis(65);
-
 /// A suspect is told so, and asked to object, this often: Lifeguard's "buddy system" (section
 /// IV-C), but from the suspecting member and until it answers.
 pub(super) const INSIST: Duration = Duration::from_millis(50);
 
 /// A member that others call down, and whose port refuses this node, too, had this long to object since
 /// it was suspected here: this node asked it in that time, directly and through others.
-pub(super) const OBJECTION: Duration = Duration::from_millis(100);
+pub(super) const OBJECTION: Duration = Duration::from_millis(70);
 
 /// How much later than the verdict on a member the suspicion may reach a node: both spread in a few
 /// rounds of news.
 pub(super) const NEWS_APART: Duration = Duration::from_millis(300);
 
 /// A member whose port refused is asked in private for the first of these times, and then has the
-/// second to object: 0.3 s in all. The first refused packet shows the death about 0.2 s after it,
-/// so all know of it in half a second; an agent that is started again at once is back before.
+/// second to object: 0.2 s in all. The first refused packet shows the death about 0.2 s after it.
 ///
 /// For silence alone this would be too short, but a busy host does not refuse, it is late. A member
-/// that lives and is accused gets five direct questions and six through others in this time.
-pub(super) const EVIDENCE_PROBE: Duration = Duration::from_millis(100);
-pub(super) const EVIDENCE_SUSPICION: Duration = Duration::from_millis(200);
-
-/// How many members ask a suspect as soon as they hear of the suspicion.
-pub(super) const ASKERS: usize = 32;
+/// that lives and is accused gets six direct questions and six through others in this time.
+pub(super) const EVIDENCE_PROBE: Duration = Duration::from_millis(70);
+pub(super) const EVIDENCE_SUSPICION: Duration = Duration::from_millis(130);
 
 /// How often a member is asked in private.
-pub(super) const ASK_OUT_OF_TURN: Duration = Duration::from_millis(35);
+pub(super) const ASK_DOUBTED: Duration = Duration::from_millis(30);
 
 /// After an answer in spite of evidence, further evidence is not listened to for this long. A
 /// firewall that refuses between two hosts costs a few questions each time, and shows nowhere.
@@ -90,9 +84,32 @@ pub(super) const VERDICT_BY_OTHERS: u32 = 3;
 /// time, and the others hear the result.
 pub(super) const LOOKERS_APART: Duration = Duration::from_millis(50);
 
-/// News are passed on to three members at once, and then this often until they were passed on often
-/// enough.
+/// From so many members on, that time does not grow any more.
+pub(super) const LOOKERS_MAX: usize = 200;
+
+/// News are passed on at once, and then this often.
 pub(super) const GOSSIP: Duration = Duration::from_millis(50);
+
+/// To how many members news are passed on if they fit into one datagram, and if they do not.
+pub(super) const FANOUT_OF_FEW: usize = 8;
+pub(super) const FANOUT_OF_MANY: usize = 3;
+
+/// Of how many members one peer is told each time: 18 kB, which its queue of datagrams takes.
+pub(super) const TOLD_AT_ONCE: usize = 16 * CLAIMS_MAX;
+
+/// To how many members the table is sent at once, and how soon one member may have it again.
+pub(super) const TABLES_MAX: usize = 4;
+pub(super) const TABLE_REST: Duration = Duration::from_secs(1);
+
+/// How soon a node asks for a table again while many members are not met.
+pub(super) const BETWEEN_TABLES: Backoff =
+    Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
+
+/// While two neighbours take different members for alive, they compare at least once in so many beats.
+pub(super) const COMPARE_BEATS_MAX: u32 = 32;
+
+/// How long a challenged member may take until its new life is known here.
+pub(super) const CHALLENGE: Duration = Duration::from_secs(2);
 
 /// A member that the roster names and that is not met within this time is down, where members are
 /// few.
@@ -132,40 +149,20 @@ pub(super) const LONG_AWAY: Duration = Duration::from_secs(60);
 /// How many members that are away are asked each time.
 pub(super) const SEEK_FANOUT: usize = 3;
 
-/// How many members are asked to try, and how many are told news at once.
-pub(super) const FANOUT: usize = 3;
+/// About how many nodes ask one member that is away, each time.
+pub(super) const SEEKERS: usize = 24;
+
+/// How many members are asked to try.
+pub(super) const HELPERS: usize = 3;
+
+/// How many questions of one member are passed on to members that are not kept.
+pub(super) const FORWARDS: Allowance = Allowance { per_second: 1.0, burst: 32.0 };
 
 /// How many members that were asked to try are named.
 pub(super) const HELPERS_NAMED_MAX: usize = 6;
 
-/// The suspicion: 0.9 s up to 32 nodes, 1.2 s at 100, 1.8 s at 1,000.
-const SUSPICION_MIN: Duration = Duration::from_millis(900);
-const SUSPICION_PER_LOG10: Duration = Duration::from_millis(600);
-
-/// How often each member passes a piece of news on, per log10 of the number of nodes. With six the
-/// chance that one of 32 misses it is one in a hundred, with eight one in ten thousand.
-const TRANSMISSIONS_PER_LOG10: f64 = 8.0;
-const TRANSMISSIONS_MIN: u8 = 6;
-
-/// foca's configuration for a Data Center of `nodes`, this one included.
-pub(super) fn config(nodes: usize) -> Config {
-    let log10 = (nodes as f64 + 1.0).log10();
-    // Saturates for any number of nodes.
-    let transmissions = ((TRANSMISSIONS_PER_LOG10 * log10) as u8).max(TRANSMISSIONS_MIN);
-    Config {
-        probe_period: PROBE_TIMEOUT,
-        probe_rtt: PROBE_DIRECT,
-        num_indirect_probes: NonZeroUsize::new(FANOUT).expect("three"),
-        max_transmissions: NonZeroU8::new(transmissions).expect("six at least"),
-        suspect_to_down_after: SUSPICION_PER_LOG10.mul_f64(log10).max(SUSPICION_MIN),
-        // Only the roster forgets a member.
-        remove_down_after: None,
-        max_packet_size: NonZeroUsize::new(DATAGRAM_MAX - 1).expect("a thousand"),
-        notify_down_members: true,
-        // Gossip and announcements have alarms of our own: they rest while there is nothing to
-        // say, and they go on while foca believes that it is alone.
-        periodic_announce: None,
-        periodic_announce_to_down_members: None,
-        periodic_gossip: None,
-    }
+/// How long a suspect has to object, among so many members: 0.9 s up to 1,000, and 1.2 s at 10,000.
+/// Its accuser tells it directly, so the time hardly depends on how news spread.
+pub(super) fn suspicion(members: usize) -> Duration {
+    Duration::from_millis(300).mul_f64((members as f64).log10().max(3.0))
 }

@@ -1,56 +1,152 @@
 //! Seeking: members that are away are asked for ever, at a bounded rate, so that any partition heals.
+//!
+//! Of the members that were not met yet, a node asks only those that it keeps, and hears of the rest
+//! from them. A node that reaches no member at all goes through the whole roster.
 
 use std::time::Duration;
 
-use rand::seq::IteratorRandom;
+use rand::RngExt;
+use rand::seq::IndexedRandom;
 
-use super::identity::Life;
+use super::codec::{CLAIMS_MAX, Message, Wanted};
 use super::timers::Alarm;
-use super::{Liveness, State, pace};
+use super::{Liveness, State, Why, pace};
 use crate::id::NodeId;
+use crate::overlay::{Seat, Side};
+
+/// How far a node has come with its seeking.
+#[derive(Debug, Default)]
+pub(super) struct Seeking {
+    /// The kept member and the member that is away which were asked last. Each node begins behind
+    /// its own id, so that different nodes ask different members.
+    last_kept: Option<NodeId>,
+    last_away: Option<NodeId>,
+    /// When members that are away are asked next.
+    away_due: Duration,
+    /// When a member went away or came back last.
+    moved: Duration,
+    /// How often the whole table was asked for since the roster changed, and when that may be done
+    /// again.
+    tables: (u32, Duration),
+}
+
+impl Seeking {
+    /// A member went away or came back, so others may follow.
+    pub(super) fn moved(&mut self, now: Duration) {
+        self.moved = now;
+        self.away_due = self.away_due.min(now + pace::SEEK_AWAY);
+    }
+}
 
 impl Liveness {
-    /// Asks the members that are away and were not asked for the longest time.
-    pub(super) fn seek(&mut self) {
-        let longest: Vec<_> = self.away.iter().take(pace::SEEK_FANOUT).copied().collect();
-        for (_, node) in longest {
-            self.announce_to(node);
-        }
-        if self.unknown > 0 {
-            self.ask_around();
+    /// The roster has changed.
+    pub(super) fn begin_seeking(&mut self) {
+        if self.table.count(State::Unknown) > 0 {
+            self.seeking.tables.0 = 0;
+            self.seeking.away_due = self.seeking.away_due.max(self.now + pace::SEEK_AWAY);
+            self.timers.set_by(self.now, Alarm::Seek);
+            self.timers.set_by(self.now + pace::unknown_patience(self.table.len()), Alarm::GiveUp);
         }
     }
 
-    /// Asks a member that answered before which other members there are. It names about twenty,
-    /// while asking a member that was not met yet costs a handshake and finds only that member.
-    fn ask_around(&mut self) {
-        let met = self
-            .members
-            .values()
-            .filter(|entry| entry.standing.state == State::Alive && entry.standing.heard.is_some());
-        if let Some(life) = met.filter_map(|entry| entry.life).choose(&mut self.rng) {
-            let _ = self.foca.announce(life, &mut self.outside);
+    /// This node was taken for down, so the members that it takes for down may be back, too.
+    pub(super) fn seek_soon(&mut self) {
+        self.seeking.away_due = self.now;
+    }
+
+    pub(super) fn keep_seeking(&mut self) {
+        if self.table.count(State::Unknown) > 0 {
+            let wait = pace::SEEK_UNKNOWN * self.timers.multiplier();
+            self.timers.set_by(self.now + wait, Alarm::Seek);
+        } else if self.away() > 0 {
+            self.timers.set_by(self.seeking.away_due.max(self.now), Alarm::Seek);
+        }
+    }
+
+    pub(super) fn seek(&mut self) {
+        if self.table.count(State::Unknown) > 0 {
+            self.seek_kept();
+            self.ask_around();
+        }
+        if self.now >= self.seeking.away_due {
+            let lately = self.now < self.seeking.moved + pace::LONG_AWAY;
+            let wait = if lately { pace::SEEK_AWAY } else { pace::SEEK_LONG_AWAY };
+            self.seeking.away_due = self.now + wait;
+            self.seek_away();
         }
     }
 
     pub(super) fn announce_to(&mut self, node: NodeId) {
-        let now = self.outside.now;
-        if let Some(entry) = self.members.get_mut(&node) {
-            if self.away.remove(&(entry.sought, node)) {
-                self.away.insert((now, node));
-            }
-            entry.sought = now;
-            let life = entry.life.unwrap_or_else(|| Life::unmet(node));
-            let _ = self.foca.announce(life, &mut self.outside);
+        self.send(node, Message::Announce(Wanted::Some), Vec::new());
+    }
+
+    fn away(&self) -> usize {
+        self.table.count(State::Down) + self.table.count(State::Left)
+    }
+
+    /// Asks a few kept members that were not met yet, in turn.
+    fn seek_kept(&mut self) {
+        let (kept, last) = (&self.overlay.kept().members, self.seeking.last_kept);
+        let turn = kept.partition_point(|node| *node <= last.unwrap_or(self.life.node));
+        let unmet = kept[turn..].iter().chain(&kept[..turn]).filter(|it| self.claim(it).is_none());
+        for node in unmet.take(pace::SEEK_FANOUT).copied().collect::<Vec<_>>() {
+            self.seeking.last_kept = Some(node);
+            self.announce_to(node);
         }
     }
 
-    pub(super) fn seek_at(&mut self, deadline: Duration) {
-        if self.seeking.is_some_and(|set| set <= deadline) {
-            return;
+    /// Asks a few members that are away, in turn. Where many nodes seek few members, each of them
+    /// asks more rarely.
+    fn seek_away(&mut self) {
+        let alive = self.table.count(State::Alive);
+        let unmet = if alive == 0 { self.table.count(State::Unknown) } else { 0 };
+        let share = ((self.away() + unmet) * pace::SEEKERS) as f64 / (alive + 1) as f64;
+        let count = ((share + self.rng.random::<f64>()) as usize).min(pace::SEEK_FANOUT);
+        let last = self.seeking.last_away.and_then(|node| self.table.seat(&node));
+        let from = last.unwrap_or(self.table.me());
+        let is_sought = |seat: &Seat| match self.table.state(*seat) {
+            State::Down | State::Left => true,
+            State::Unknown => unmet > 0 && *seat != self.table.me(),
+            State::Alive | State::Suspect => false,
+        };
+        let seats = self.table.ring().around(from, Side::After).chain([from]).filter(is_sought);
+        for node in seats.take(count).map(|seat| self.table.id(seat)).collect::<Vec<_>>() {
+            self.seeking.last_away = Some(node);
+            self.announce_to(node);
         }
-        self.outside.timers.retain(|alarm| *alarm != Alarm::Seek);
-        self.outside.timers.set(deadline, Alarm::Seek);
-        self.seeking = Some(deadline);
+    }
+
+    /// Asks a member that is alive about the members that were not met yet.
+    fn ask_around(&mut self) {
+        let kept = self.overlay.kept();
+        let Some(node) = kept.alive.choose(&mut self.rng).copied().or(kept.next) else { return };
+        let (asked, due) = self.seeking.tables;
+        let wanted = if self.table.count(State::Unknown) <= CLAIMS_MAX {
+            Wanted::These(self.unknown().map(|seat| self.table.id(seat)).collect())
+        } else if self.now >= due {
+            self.seeking.tables = (asked + 1, self.now + pace::BETWEEN_TABLES.wait(asked));
+            Wanted::All
+        } else {
+            Wanted::Some
+        };
+        self.send(node, Message::Announce(wanted), Vec::new());
+    }
+
+    fn unknown(&self) -> impl Iterator<Item = Seat> {
+        self.table.others().filter(|seat| self.table.state(*seat) == State::Unknown)
+    }
+
+    /// Declares the members down that nobody met in time. Where this host is late, they have more
+    /// time.
+    pub(super) fn give_up(&mut self) {
+        let patience = pace::unknown_patience(self.table.len()) * self.timers.multiplier();
+        for seat in self.unknown().collect::<Vec<_>>() {
+            let deadline = self.table.since(seat) + patience;
+            if self.now < deadline {
+                self.timers.set_by(deadline, Alarm::GiveUp);
+            } else {
+                self.mark_unmet(seat, State::Down, Why::NeverHeard);
+            }
+        }
     }
 }

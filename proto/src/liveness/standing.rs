@@ -22,6 +22,13 @@ pub enum State {
     Left,
 }
 
+impl State {
+    /// Whether a member in this state is alive, or may still be.
+    pub fn is_active(self) -> bool {
+        matches!(self, Self::Alive | Self::Suspect)
+    }
+}
+
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -32,6 +39,18 @@ impl fmt::Display for State {
             Self::Left => "left",
         })
     }
+}
+
+/// Evidence of a member's death.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Evidence {
+    /// It did not answer the member that watches it.
+    Missed,
+    /// It was dialled and did not answer, or its connection broke. This is a kind of silence, so it
+    /// has as much time to object as a member that missed a beat.
+    Unreachable,
+    /// Its host answered that nobody listens at its port.
+    Refused,
 }
 
 /// What was tried in vain since a member was last heard of.
@@ -82,7 +101,7 @@ pub enum Why {
     Told {
         /// The member that told this node; perhaps it was told, too.
         by: NodeId,
-        /// How long this node has heard nothing from it; none where it never did.
+        /// How long this node has heard nothing from it; none where the two had not spoken lately.
         silent: Option<Duration>,
     },
     /// Its host answered that nobody listens at its port, and it did not answer.
@@ -122,7 +141,7 @@ impl Why {
                 format!("found by {}; not heard from here for {}", name(by), HowLong(*silent))
             }
             Self::Told { by, silent: None } => {
-                format!("found by {}; never heard from here", name(by))
+                format!("found by {}", name(by))
             }
             Self::Refused { tried } => format!("its port refused, and {}", tried.in_words(name)),
             Self::Goodbye => "said goodbye".into(),
@@ -163,10 +182,11 @@ pub struct Standing {
     pub why: Why,
     /// The boot number of its latest known life; none where it was not met yet.
     pub boot: Option<u64>,
-    /// When it was heard from directly, on the clock of [`crate::time::Now::mono`].
+    /// Whether it was alive at any time since this agent started.
+    pub was_alive: bool,
+    /// When it was heard from directly, on the clock of [`crate::time::Now::mono`]. Only the two
+    /// watched members are heard all the time.
     pub heard: Option<Duration>,
-    /// The round trip of direct probes: quick to grow and slow to shrink, at most 0.6 s.
-    pub rtt: Option<Duration>,
     /// The member through which it answered, while it does not answer directly.
     pub through: Option<NodeId>,
 }
@@ -221,6 +241,6 @@ mod tests {
             assert_eq!(why.in_words(name), words);
         }
         let told = Why::Told { by: node(0xab), silent: None };
-        assert_eq!(told.to_string(), "found by abababab; never heard from here");
+        assert_eq!(told.to_string(), "found by abababab");
     }
 }

@@ -1,6 +1,7 @@
 //! A small network of detectors, without sockets: what they promise under loss, death, stalls and
 //! partitions, by seed.
 
+use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use proptest::prelude::*;
@@ -8,6 +9,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::identity::Keypair;
+use crate::overlay::{KEPT_MAX, KEPT_MIN};
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -38,8 +40,8 @@ fn a_killed_node_is_down_on_all_survivors_in_time() {
         }
         times.sort_unstable();
         println!("{nodes} nodes: median {:?}, worst {:?}", times[20], times[39]);
-        assert!(times[20] <= 1_800 * MS, "{nodes} nodes: median {:?}", times[20]);
-        assert!(times[39] <= 2_400 * MS, "{nodes} nodes: worst {:?}", times[39]);
+        assert!(times[20] <= 1_600 * MS, "{nodes} nodes: median {:?}", times[20]);
+        assert!(times[39] <= 2_100 * MS, "{nodes} nodes: worst {:?}", times[39]);
     }
 }
 
@@ -61,14 +63,12 @@ fn two_neighbours_that_die_at_once_are_both_down_in_time() {
 fn a_refused_port_makes_it_faster() {
     for seed in 0..20 {
         let mut net = Network::settled(seed, 10);
-        // Until each node has measured its round trip to each other.
-        net.run(6 * SECOND);
         net.kill(0);
         for node in 1..10 {
             net.evidence(node, 0, Evidence::Refused);
         }
         let took = net.until(3 * SECOND, |net| net.survivors_say(0, State::Down)).unwrap();
-        assert!(took <= 310 * MS, "{took:?}");
+        assert!(took <= 210 * MS, "{took:?}");
         let Why::Refused { tried } = net.standing(1, 0).why else { panic!("it was refused") };
         assert!(tried.probes >= 5 && tried.through.len() >= 3, "{tried:?}");
     }
@@ -77,12 +77,10 @@ fn a_refused_port_makes_it_faster() {
 #[test]
 fn a_kill_on_a_living_host_is_known_to_all_before_silence_would_tell() {
     for nodes in [3, 10, 32] {
-        let nodes_s = u32::try_from(nodes).expect("small");
         let mut times = Vec::new();
         for seed in 0..40 {
             let mut net = Network::settled(seed, nodes);
-            // Until most nodes have measured their round trip to each other.
-            net.run(nodes_s * SECOND + 37 * MS * u32::try_from(seed).expect("small"));
+            net.run(37 * MS * u32::try_from(seed).expect("small"));
             net.refusing = true;
             net.kill(0);
             let took = net.until(6 * SECOND, |net| net.survivors_say(0, State::Down));
@@ -90,7 +88,7 @@ fn a_kill_on_a_living_host_is_known_to_all_before_silence_would_tell() {
         }
         times.sort_unstable();
         println!("{nodes} nodes: median {:?}, worst {:?}", times[20], times[39]);
-        assert!(times[20] <= 750 * MS, "{nodes} nodes: median {:?}", times[20]);
+        assert!(times[20] <= 550 * MS, "{nodes} nodes: median {:?}", times[20]);
         assert!(times[39] <= 2_000 * MS, "{nodes} nodes: worst {:?}", times[39]);
     }
 }
@@ -102,7 +100,7 @@ fn who_is_refused_too_believes_the_first_verdict() {
         net.run(10 * SECOND);
         net.kill(0);
         net.evidence(1, 0, Evidence::Refused);
-        net.run(280 * MS);
+        net.run(180 * MS);
         (2..10).for_each(|node| net.evidence(node, 0, Evidence::Refused));
         let took = net.until(SECOND, |net| net.survivors_say(0, State::Down)).expect("down on all");
         assert!(took <= 150 * MS, "seed {seed}: {took:?}");
@@ -115,7 +113,7 @@ fn an_agent_that_is_started_again_at_once_is_not_called_down() {
         let mut net = Network::settled(seed, 10);
         net.refusing = true;
         net.kill(0);
-        net.run(250 * MS);
+        net.run(170 * MS);
         net.start(0, 2);
         net.run(2 * SECOND);
         assert_eq!(net.downs, 0, "seed {seed}");
@@ -200,19 +198,12 @@ fn a_goodbye_is_heard_at_once() {
 fn nobody_says_goodbye_for_another_node() {
     let mut net = Network::settled(23, 5);
     let now = net.now();
-    let (victim, liar) = (*net.core(1).foca.identity(), *net.core(2).foca.identity());
+    let victim = net.core(1).own_claim();
     for to in [0, 3, 4] {
-        let header = Header {
-            src: liar,
-            src_incarnation: 0,
-            dst: *net.core(to).foca.identity(),
-            message: Message::Gossip,
-        };
-        let left = Member::new(victim, INCARNATION_LEFT, foca::State::Down);
-        let told = codec::composed(&header, Some(&left));
+        let told = net.gossip(2, to, victim.but(State::Left));
         let outputs = net.core(to).heard(now, id(2), &told).expect("it is well-formed");
         net.take(to, outputs);
-        let forged = goodbye::Goodbye::sign(victim, key(2)).encode();
+        let forged = goodbye::Goodbye::sign(victim.life, key(2)).encode();
         assert_eq!(net.core(to).heard(now, id(2), &forged), Err(Refused::Unsigned));
     }
     net.run(5 * SECOND);
@@ -232,17 +223,9 @@ fn nobody_is_put_out_by_another_members_word() {
             8 => net.thaw(1),
             _ => {}
         }
-        let victim = *net.core(1).foca.identity();
-        let incarnation = net.core(1).outside.incarnation;
+        let victim = net.core(1).own_claim();
         for to in [0, 3, 4] {
-            let header = Header {
-                src: *net.core(2).foca.identity(),
-                src_incarnation: 0,
-                dst: *net.core(to).foca.identity(),
-                message: Message::Gossip,
-            };
-            let down = Member::new(victim, incarnation, foca::State::Down);
-            let (now, told) = (net.now(), codec::composed(&header, Some(&down)));
+            let (now, told) = (net.now(), net.gossip(2, to, victim.but(State::Down)));
             let outputs = net.core(to).heard(now, id(2), &told).expect("it is well-formed");
             net.take(to, outputs);
         }
@@ -286,15 +269,14 @@ fn a_node_that_stood_still_accuses_nobody_and_comes_back() {
 fn a_host_that_stalls_while_it_waits_for_an_answer_accuses_nobody() {
     for seed in 0..20 {
         let mut net = Network::settled(seed, 5);
-        fn outside(net: &Network) -> &Outside {
-            &net.cores[0].as_ref().expect("it runs").outside
-        }
-        let probes_soon = |net: &Network| outside(net).timers.probes_before(net.mono + 20 * MS);
-        net.until(SECOND, probes_soon).expect("it probes all the time");
-        net.loss_percent = 100;
-        net.until(SECOND, |net| outside(net).is_probing()).expect("it probes");
+        let waits = |net: &Network| {
+            let core = net.cores[0].as_ref().expect("it runs");
+            core.timers.is_set(Alarm::About(id(1), Step::AskWatched))
+        };
+        net.broken = vec![(0, 1)];
+        net.until(SECOND, waits).expect("it sends a beat all the time");
         net.freeze(0);
-        net.loss_percent = 0;
+        net.broken.clear();
         net.run(400 * MS);
         net.thaw(0);
         net.run(SECOND);
@@ -457,23 +439,21 @@ fn a_far_away_site_is_not_condemned_for_its_distance() {
 #[test]
 fn a_removed_node_stays_out() {
     let mut net = Network::settled(13, 5);
-    let without: BTreeSet<NodeId> = (1..5).map(id).collect();
+    let without: Ring = (1..5).map(id).collect();
     for node in 1..5 {
         let now = net.now();
-        let outputs = net.core(node).members(now, &without);
+        let outputs = net.core(node).members(now, without.clone());
         net.take(node, outputs);
     }
     // The removed node goes on to talk, and a member that was not told of the removal gossips about
     // it.
-    let all: BTreeSet<NodeId> = (0..5).map(id).collect();
     let now = net.now();
-    let outputs = net.core(4).members(now, &all);
+    let outputs = net.core(4).members(now, (0..5).map(id).collect());
     net.take(4, outputs);
     net.run(30 * SECOND);
     for node in 1..4 {
         assert!(net.core(node).standings().all(|(other, _)| other != id(0)));
-        let known = net.core(node).foca.iter_membership_state();
-        assert!(known.into_iter().all(|member| member.id().node != id(0)));
+        assert!(!net.core(node).notes.contains_key(&id(0)));
     }
     assert_eq!(net.standing(4, 0).state, State::Alive);
 }
@@ -500,9 +480,8 @@ fn an_idle_network_says_little() {
     net.run(60 * SECOND);
     let per_node_and_second = net.sent as f64 / 32.0 / 60.0;
     println!("{per_node_and_second:.2} datagrams sent per node and second");
-    // A probe and an answer per period, half as many for the watched member, and hardly anything
-    // else.
-    assert!(per_node_and_second < 3.0 / 0.3 + 0.2, "{per_node_and_second}");
+    // A beat every 0.7 s, a visit every 6 s, and nothing else.
+    assert!(per_node_and_second < 1.6, "{per_node_and_second}");
 }
 
 #[test]
@@ -521,25 +500,17 @@ fn the_same_seed_makes_the_same_events() {
 
 #[test]
 fn a_suspicion_that_was_refuted_costs_nobody_its_life() {
-    // A member had refuted a suspicion long before its time was over, and still foca told the
-    // member then that it was down. Each time the member took up a new life, and was deaf meanwhile
-    // to all members that knew only the old one.
     let mut net = Network::settled(19, 5);
-    let lives = |net: &mut Network| -> Vec<Life> {
-        (0..5).map(|node| *net.core(node).foca.identity()).collect()
-    };
+    let lives =
+        |net: &mut Network| -> Vec<Life> { (0..5).map(|node| net.core(node).life).collect() };
     let before = lives(&mut net);
-    net.loss_percent = 25;
-    net.run(120 * SECOND);
+    net.loss_percent = 35;
+    net.run(300 * SECOND);
     let refuted = net.events.iter().filter(|(_, _, event)| event.why == Why::Answered).count();
     assert!(refuted > 0 && net.downs == 0);
     assert_eq!(lives(&mut net), before);
 }
 
-/// A node that was called down takes up a new life and begins its probes anew. An alarm of the old
-/// probes was taken for one of the new ones. So the result of a probe was overlooked: foca
-/// suspected a member, the node did not know it, and nothing ended the suspicion. A simulation of
-/// whole agents found this.
 #[test]
 fn nodes_that_come_back_again_and_again_suspect_nobody_for_ever() {
     for seed in 0..150 {
@@ -560,15 +531,13 @@ fn nodes_that_come_back_again_and_again_suspect_nobody_for_ever() {
 fn a_suspicion_whose_accuser_is_gone_ends() {
     for seed in 0..20 {
         let mut net = Network::settled(seed, 10);
-        let accused = *net.core(0).foca.identity();
-        let news = Member::new(accused, 0, foca::State::Suspect);
-        let to = *net.core(1).foca.identity();
-        let header = net.core(2).header(to, Message::Gossip);
+        let accused = net.core(0).own_claim().but(State::Suspect);
+        let news = net.gossip(2, 1, accused);
         // The accuser dies, and what is passed on is lost, so that the accused does not hear of it.
         net.kill(2);
         net.cut = Some(vec![1]);
         let now = net.now();
-        let outputs = net.core(1).heard(now, id(2), &codec::composed(&header, Some(&news)));
+        let outputs = net.core(1).heard(now, id(2), &news);
         net.take(1, outputs.expect("it is heard"));
         assert_eq!(net.standing(1, 0).state, State::Suspect, "seed {seed}");
         net.run(260 * MS);
@@ -582,29 +551,110 @@ fn a_suspicion_whose_accuser_is_gone_ends() {
 }
 
 #[test]
-fn the_answer_of_a_suspect_is_not_taken_for_a_round_trip() {
-    // A suspect is asked with probe number 0, which foca uses as well, once in 256 probes. The
-    // answer of a suspect was taken for a late answer to foca's probe, with a round trip of
-    // seconds. All waits grew by that, until this node nearly stopped probing.
-    let mut net = Network::settled(20, 4);
-    net.loss_percent = 25;
-    for _ in 0..20 {
-        net.run(10 * SECOND);
-        for node in 0..4 {
-            let standings = net.core(node).standings();
-            let longest = standings.filter_map(|(_, standing)| standing.rtt).max();
-            assert!(longest < Some(SECOND), "{longest:?}");
-        }
+fn both_neighbours_notice_a_death_each_by_itself() {
+    for deaf in [3, 5] {
+        let mut net = Network::settled(20, 10);
+        net.freeze(deaf);
+        net.kill(4);
+        let watcher = 8 - deaf;
+        let accuses = |net: &Network| matches!(net.standing(watcher, 4).why, Why::NoAnswer { .. });
+        net.until(1_100 * MS, accuses).expect("the other neighbour finds it");
     }
+}
+
+#[test]
+fn a_verdict_that_did_not_arrive_is_found_by_comparing() {
+    for says_goodbye in [false, true] {
+        let mut net = Network::settled(26, 10);
+        // Only its two neighbours speak with node 7, so it hears nothing of node 2 but news.
+        net.deaf_to_news = Some(7);
+        if says_goodbye {
+            let now = net.now();
+            let outputs = net.core(2).goodbye(now, key(2));
+            net.take(2, outputs);
+        }
+        net.kill(2);
+        net.run(2_500 * MS);
+        assert_eq!(net.standing(7, 2).state, State::Alive);
+        net.deaf_to_news = None;
+        net.until(10 * SECOND, |net| net.standing(7, 2).state == State::Down)
+            .expect("it finds out");
+    }
+}
+
+#[test]
+fn a_missed_verdict_is_found_also_where_the_predecessor_never_knew_the_member() {
+    let mut net = Network::keeping(30, 32, KEPT_MIN);
+    net.run(5 * SECOND);
+    let kept = net.core(7).kept().clone();
+    let dead = (15..32).find(|node| !kept.has(&id(*node))).expect("it keeps four");
+    net.deaf_to_news = Some(7);
+    net.kill(dead);
+    net.run(3 * SECOND);
+    net.start(6, 2);
+    net.run(5 * SECOND);
+    assert_eq!(net.standing(7, dead).state, State::Alive);
+    net.deaf_to_news = None;
+    net.until(40 * SECOND, |net| net.standing(7, dead).state == State::Down).expect("it finds out");
+}
+
+#[test]
+fn a_node_that_comes_back_from_isolation_makes_nobody_suspect() {
+    for (seed, kept_max) in (0..10).zip([KEPT_MAX, KEPT_MIN].repeat(5)) {
+        let mut net = Network::keeping(seed, 32, kept_max);
+        net.run(3 * SECOND);
+        net.cut = Some(vec![0]);
+        net.run(30 * SECOND);
+        net.events.clear();
+        net.cut = None;
+        net.until(10 * SECOND, |net| net.all(State::Alive)).expect("heals");
+        net.run(10 * SECOND);
+        assert!(net.events.iter().all(|(_, _, event)| event.to == State::Alive), "seed {seed}");
+    }
+}
+
+#[test]
+fn an_idle_node_speaks_only_with_the_members_that_it_keeps() {
+    let mut net = Network::keeping(27, 32, KEPT_MIN);
+    net.run(10 * SECOND);
+    net.assert_all(State::Alive);
+    net.pairs.clear();
+    net.run(60 * SECOND);
+    for node in 0..32 {
+        let spoken = net.pairs.iter().filter(|(from, _)| *from == node).map(|(_, to)| id(*to));
+        let kept = net.cores[node].as_ref().expect("it runs").kept();
+        assert!(kept.members.len() <= KEPT_MIN && spoken.clone().all(|to| kept.has(&to)));
+    }
+}
+
+#[test]
+fn a_node_whose_kept_members_are_all_dead_finds_the_others_by_the_roster() {
+    let mut net = Network::keeping(28, 32, KEPT_MIN);
+    let kept = net.core(0).kept().clone();
+    (1..32).filter(|node| kept.has(&id(*node))).for_each(|node| net.kill(node));
+    let sees_the_rest = |net: &Network| {
+        (1..32).all(|node| kept.has(&id(node)) || net.standing(0, node).state == State::Alive)
+    };
+    net.until(2_500 * MS, sees_the_rest).expect("before it gives anybody up");
+}
+
+#[test]
+fn a_replica_that_holds_something_else_is_noticed_by_a_beat() {
+    let mut net = Network::settled(29, 5);
+    assert_eq!(net.differing, BTreeSet::new());
+    net.core(2).mark(7);
+    net.run(1_500 * MS);
+    assert!(net.differing.is_superset(&[(2, id(1)), (3, id(2))].into()), "{:?}", net.differing);
 }
 
 #[test]
 fn who_speaks_for_another_is_refused() {
     let mut net = Network::settled(17, 3);
     let now = net.now();
-    let datagram = net.core(1).expired(Now { mono: now.mono + SECOND, ..now }).send.remove(0).1;
+    let claim = net.core(1).own_claim();
+    let datagram = net.gossip(1, 0, claim);
     assert_eq!(net.core(0).heard(now, id(2), &datagram), Err(Refused::Misattributed));
-    assert_eq!(net.core(0).heard(now, id(1), b"\x03future"), Err(Refused::Malformed));
+    assert_eq!(net.core(0).heard(now, id(1), b"\x04future"), Err(Refused::Malformed));
     assert_eq!(net.standing(0, 1).state, State::Alive);
 }
 
@@ -621,7 +671,7 @@ proptest! {
         let mut rng = StdRng::seed_from_u64(seed);
         for _ in 0..200 {
             let Some(mut step) = net.next_in_flight() else { break };
-            for (index, value) in &damage {
+            for (index, value) in damage.iter().take(step.bytes.len()) {
                 let at = index.index(step.bytes.len());
                 if rng.random_range(0..2) == 0 {
                     step.bytes[at] = *value;
@@ -634,8 +684,8 @@ proptest! {
             net.run(10 * MS);
         }
         for node in 0..3 {
-            prop_assert!(net.core(node).foca.iter_membership_state().count() <= 2);
-            prop_assert!(net.core(node).outside.timers.len() < 64);
+            prop_assert!(net.core(node).notes.len() <= 2);
+            prop_assert!(net.core(node).timers.len() < 64);
         }
     }
 }
@@ -682,10 +732,21 @@ struct Network {
     /// How often a node was called down.
     downs: usize,
     sent: usize,
+    kept_max: usize,
+    /// The node that gets beats and probes, and no other datagrams.
+    deaf_to_news: Option<usize>,
+    /// Who sent something to whom.
+    pairs: BTreeSet<(usize, usize)>,
+    /// Which node found that which other node's replica differs.
+    differing: BTreeSet<(usize, NodeId)>,
 }
 
 impl Network {
     fn new(seed: u64, nodes: usize) -> Self {
+        Self::keeping(seed, nodes, KEPT_MAX)
+    }
+
+    fn keeping(seed: u64, nodes: usize, kept_max: usize) -> Self {
         let mut net = Self {
             cores: (0..nodes).map(|_| None).collect(),
             frozen: BTreeSet::new(),
@@ -701,6 +762,10 @@ impl Network {
             events: Vec::new(),
             downs: 0,
             sent: 0,
+            kept_max,
+            deaf_to_news: None,
+            pairs: BTreeSet::new(),
+            differing: BTreeSet::new(),
         };
         for node in 0..nodes {
             net.start(node, 1);
@@ -727,11 +792,18 @@ impl Network {
 
     fn start(&mut self, node: usize, boot: u64) {
         let rng = StdRng::seed_from_u64(self.rng.random());
-        self.cores[node] = Some(Liveness::new(id(node), boot, rng));
-        let members: BTreeSet<NodeId> = (0..self.cores.len()).map(id).collect();
+        self.cores[node] = Some(Liveness::new(id(node), boot, self.kept_max, rng));
+        let members: Ring = (0..self.cores.len()).map(id).collect();
         let now = self.now();
-        let outputs = self.core(node).members(now, &members);
+        let outputs = self.core(node).members(now, members);
         self.take(node, outputs);
+    }
+
+    /// A datagram in which one node brings another a claim as news.
+    fn gossip(&mut self, from: usize, to: usize, claim: Claim) -> Vec<u8> {
+        let (src, dst) = (self.core(from).life, self.core(to).life);
+        Datagram { src, incarnation: 0, dst, message: Message::Gossip, claims: vec![claim] }
+            .encode()
     }
 
     fn kill(&mut self, node: usize) {
@@ -762,20 +834,30 @@ impl Network {
             }
             self.events.push((self.mono, from, event));
         }
-        for (to, bytes) in outputs.send {
+        self.differing.extend(outputs.differs.map(|other| (from, other)));
+        for (to, bytes) in outputs.send.into_iter().chain(outputs.beat) {
             assert!(bytes.len() <= DATAGRAM_MAX);
             self.sent += 1;
             let to = (0..self.cores.len()).find(|node| id(*node) == to).expect("a member");
-            let side = |node| self.cut.as_ref().is_some_and(|cut| cut.contains(&node));
-            let lost = self.rng.random_range(0..100) < self.loss_percent
-                || side(from) != side(to)
-                || self.broken.contains(&(from, to));
-            if !lost {
-                let latency = self.delay + MS * self.rng.random_range(1..4u32);
-                self.seq += 1;
-                let key = (self.mono + latency, self.seq);
-                self.in_flight.insert(key, InFlight { from, to, bytes });
+            self.pairs.insert((from, to));
+            let is_probe = |it: Datagram| matches!(it.message, Message::Ping(_) | Message::Ack(_));
+            let is_news = bytes[0] != codec::BEAT && !Datagram::parse(&bytes).is_ok_and(is_probe);
+            if !(self.deaf_to_news == Some(to) && is_news) {
+                self.transmit(from, to, bytes);
             }
+        }
+    }
+
+    /// Sends a packet. One without bytes confirms a beat.
+    fn transmit(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
+        let side = |node| self.cut.as_ref().is_some_and(|cut| cut.contains(&node));
+        let lost = self.rng.random_range(0..100) < self.loss_percent
+            || side(from) != side(to)
+            || self.broken.contains(&(from, to));
+        if !lost {
+            let latency = self.delay + MS * self.rng.random_range(1..4u32);
+            self.seq += 1;
+            self.in_flight.insert((self.mono + latency, self.seq), InFlight { from, to, bytes });
         }
     }
 
@@ -820,11 +902,17 @@ impl Network {
         if self.refusing && self.cores[datagram.to].is_none() {
             self.evidence(datagram.from, datagram.to, Evidence::Refused);
         }
-        if let Some(core) = self.cores[datagram.to].as_mut()
-            && let Ok(outputs) = core.heard(now, id(datagram.from), &datagram.bytes)
-        {
-            self.take(datagram.to, outputs);
+        let (InFlight { from, to, bytes }, rtt) = (datagram, 2 * self.delay + 4 * MS);
+        let Some(core) = self.cores[to].as_mut() else { return true };
+        core.overlay.measured(id(from), rtt);
+        let outputs = match bytes.is_empty() {
+            true => Ok(core.confirmed(now, id(from), rtt)),
+            false => core.heard(now, id(from), &bytes),
+        };
+        if bytes.first() == Some(&codec::BEAT) {
+            self.transmit(to, from, Vec::new());
         }
+        outputs.into_iter().for_each(|outputs| self.take(to, outputs));
         true
     }
 

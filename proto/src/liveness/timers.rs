@@ -3,9 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use foca::Timer;
-
-use super::identity::Life;
 use crate::id::NodeId;
 
 /// How late an alarm may be served before this host counts as stalled.
@@ -14,110 +11,116 @@ const STALL: Duration = Duration::from_millis(60);
 /// The worst local health, as the multiplier's excess over 1 (Lifeguard's saturation value).
 const HEALTH_WORST: u32 = 8;
 
-/// How often a host that probes nobody counts as one step less late, if it seeks in time.
-const FORGIVEN_BY_SEEKING: Duration = Duration::from_secs(3);
-
 /// The most that probes without an answer add to the multiplier of verdicts: a node that is cut off
 /// from all others still declares the last of them down 4.5 s after it asked.
 const DEAFNESS_WORST: u32 = 4;
 
-/// What is to be done at a time.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// What is to be done at a time. Each alarm is set once at most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Alarm {
-    /// An alarm that foca set.
-    Foca(Timer<Life>),
+    /// Send a beat.
+    Beat,
+    /// Ask the member whose beat has not come.
+    Expect,
     /// Spread the news, while there are any.
     Gossip,
     /// Ask members that are away.
     Seek,
-    /// Ask the probed member once more, if it is still this probe.
-    AskAgain { number: u8 },
-    /// Ask the member that this node watches.
-    Watch,
-    /// Ask the watched member again, unless it was heard of.
-    AskWatched { node: NodeId, since: Duration, asks_left: u8 },
-    /// Ask a member against which there is evidence.
-    AskOutOfTurn(NodeId),
-    /// Suspect a member against which there is evidence, if it did not answer.
-    Accuse(NodeId),
-    /// Tell a suspect that it is suspected, and ask it to object.
-    Insist { suspect: Life, incarnation: u16 },
-    /// Declare down a suspect of whose death there is evidence, if it did not object.
-    Verdict { suspect: Life, incarnation: u16 },
-    /// Ask a member that others suspect, if they did not come to a verdict.
-    LookInto { suspect: Life, incarnation: u16 },
-    /// Stop waiting for a member that the roster named and nobody met.
-    GiveUp(NodeId),
+    /// Stop waiting for members that the roster named and nobody met.
+    GiveUp,
+    /// Ask the challenged members that have not answered.
+    Challenges,
+    /// Take the next step with a member that gives no sign of life.
+    About(NodeId, Step),
 }
 
-impl Alarm {
-    /// Whether the alarm is for something that this node itself does about a member; foca's own
-    /// alarms are not.
-    pub(super) fn is_about(&self, node: NodeId) -> bool {
-        match self {
-            Self::Insist { suspect, .. }
-            | Self::Verdict { suspect, .. }
-            | Self::LookInto { suspect, .. } => suspect.node == node,
-            Self::GiveUp(about)
-            | Self::AskOutOfTurn(about)
-            | Self::Accuse(about)
-            | Self::AskWatched { node: about, .. } => *about == node,
-            Self::Foca(_) | Self::Gossip | Self::Seek | Self::AskAgain { .. } | Self::Watch => {
-                false
-            }
-        }
-    }
+/// A step from a missed beat to a verdict.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Step {
+    /// Ask a watched member.
+    AskWatched,
+    /// Ask a member against which there is evidence.
+    AskDoubted,
+    /// Suspect that member.
+    Accuse,
+    /// Tell a suspect that it is suspected, and ask it to object.
+    Insist,
+    /// Declare a suspect down.
+    Verdict,
+    /// Ask a member that others suspect, since they did not come to a verdict.
+    LookInto,
+}
 
-    /// Whether the alarm belongs to this node's private check of the evidence against a member.
-    pub(super) fn doubts(&self, node: NodeId) -> bool {
-        matches!(self, Self::AskOutOfTurn(_) | Self::Accuse(_)) && self.is_about(node)
-    }
-
-    /// Whether the alarm is for asking a watched member again.
-    pub(super) fn watches(&self, node: NodeId) -> bool {
-        matches!(self, Self::AskWatched { .. }) && self.is_about(node)
-    }
+impl Step {
+    pub(super) const ALL: [Self; 6] = [
+        Self::AskWatched,
+        Self::AskDoubted,
+        Self::Accuse,
+        Self::Insist,
+        Self::Verdict,
+        Self::LookInto,
+    ];
 }
 
 /// Alarms in the order of their deadlines, and how well this host serves them.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    /// By deadline, then by the order in which they were set.
-    queue: BTreeMap<(Duration, u64), Alarm>,
-    next_seq: u64,
+    queue: BTreeSet<(Duration, Alarm)>,
+    deadlines: BTreeMap<Alarm, Duration>,
+    /// How many alarms are of [`Step::Accuse`].
+    accusations: usize,
     health: u32,
-    /// When `health` was lowered last.
-    forgiven: Duration,
     /// The members whose probes had no answer since a probe was answered last.
     missed: BTreeSet<NodeId>,
     deafness: u32,
 }
 
 impl Timers {
+    /// Sets an alarm, in place of the time for which it was set before.
     pub(super) fn set(&mut self, deadline: Duration, alarm: Alarm) {
-        self.queue.insert((deadline, self.next_seq), alarm);
-        self.next_seq += 1;
+        self.cancel(alarm);
+        self.queue.insert((deadline, alarm));
+        self.deadlines.insert(alarm, deadline);
+        self.accusations += usize::from(matches!(alarm, Alarm::About(_, Step::Accuse)));
+    }
+
+    /// Sets an alarm, unless it is set for an earlier time.
+    pub(super) fn set_by(&mut self, deadline: Duration, alarm: Alarm) {
+        if self.deadlines.get(&alarm).is_none_or(|set| deadline < *set) {
+            self.set(deadline, alarm);
+        }
+    }
+
+    pub(super) fn cancel(&mut self, alarm: Alarm) {
+        if let Some(deadline) = self.deadlines.remove(&alarm) {
+            self.queue.remove(&(deadline, alarm));
+            self.accusations -= usize::from(matches!(alarm, Alarm::About(_, Step::Accuse)));
+        }
+    }
+
+    pub(super) fn cancel_all(&mut self, node: NodeId, steps: &[Step]) {
+        steps.iter().for_each(|step| self.cancel(Alarm::About(node, *step)));
+    }
+
+    pub(super) fn is_set(&self, alarm: Alarm) -> bool {
+        self.deadlines.contains_key(&alarm)
+    }
+
+    /// How many members are being checked in private.
+    pub(super) fn accusations(&self) -> usize {
+        self.accusations
     }
 
     pub(super) fn next_deadline(&self) -> Option<Duration> {
-        self.queue.first_key_value().map(|((deadline, _), _)| *deadline)
+        self.queue.first().map(|(deadline, _)| *deadline)
     }
 
     /// Takes the next alarm that is due.
     pub(super) fn due(&mut self, now: Duration) -> Option<Alarm> {
-        if self.next_deadline()? > now {
-            return None;
-        }
-        let (_, alarm) = self.queue.pop_first()?;
-        let forgives = match alarm {
-            Alarm::Foca(Timer::ProbeRandomMember(_)) => true,
-            // A host that has nobody to probe still seeks.
-            Alarm::Seek => now >= self.forgiven + FORGIVEN_BY_SEEKING,
-            _ => false,
-        };
-        if forgives {
+        let (_, alarm) = *self.queue.first().filter(|(deadline, _)| *deadline <= now)?;
+        self.cancel(alarm);
+        if alarm == Alarm::Beat {
             self.health = self.health.saturating_sub(1);
-            self.forgiven = now;
         }
         Some(alarm)
     }
@@ -126,34 +129,6 @@ impl Timers {
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.queue.len()
-    }
-
-    /// Whether foca's next probe begins before this time.
-    #[cfg(test)]
-    pub(super) fn probes_before(&self, time: Duration) -> bool {
-        let is_probe = |alarm: &Alarm| matches!(alarm, Alarm::Foca(Timer::ProbeRandomMember(_)));
-        self.queue.iter().any(|((due, _), alarm)| *due < time && is_probe(alarm))
-    }
-
-    /// Whether an alarm is set that `is` accepts.
-    pub(super) fn any(&self, is: impl Fn(&Alarm) -> bool) -> bool {
-        self.queue.values().any(is)
-    }
-
-    /// foca's next probe begins at `deadline`, unless it is set for later.
-    pub(super) fn put_off_probe(&mut self, deadline: Duration) {
-        let is_probe = |alarm: &Alarm| matches!(alarm, Alarm::Foca(Timer::ProbeRandomMember(_)));
-        let set = self.queue.iter().find(|(_, alarm)| is_probe(alarm)).map(|(key, _)| *key);
-        if let Some(key) = set.filter(|(set, _)| *set < deadline)
-            && let Some(alarm) = self.queue.remove(&key)
-        {
-            self.set(deadline, alarm);
-        }
-    }
-
-    /// Drops the alarms that `keep` refuses.
-    pub(super) fn retain(&mut self, keep: impl Fn(&Alarm) -> bool) {
-        self.queue.retain(|_, alarm| keep(alarm));
     }
 
     /// Notices that this host stood still: an alarm waits since longer than [`STALL`]. During the
@@ -168,11 +143,13 @@ impl Timers {
         if late < STALL {
             return;
         }
-        // One step more than the probe that is due will take off.
+        // One step more than the next beat will take off.
         self.health = (self.health + 2).min(HEALTH_WORST);
-        let stale = std::mem::take(&mut self.queue);
-        self.queue =
-            stale.into_iter().map(|((due, seq), alarm)| ((due + late, seq), alarm)).collect();
+        // A beat is not put off: the member that expects it has waited long enough.
+        let moved = self.deadlines.iter_mut().filter(|(alarm, _)| **alarm != Alarm::Beat);
+        moved.for_each(|(_, deadline)| *deadline += late);
+        self.deadlines.entry(Alarm::Beat).and_modify(|deadline| *deadline = now.max(*deadline));
+        self.queue = self.deadlines.iter().map(|(alarm, deadline)| (*deadline, *alarm)).collect();
     }
 
     /// Assumes that this host is late by so many steps, until it shows otherwise.
@@ -247,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn health_comes_back_with_probes_in_time() {
+    fn health_comes_back_with_beats_in_time() {
         let mut timers = Timers::default();
         for n in 0..20 {
             timers.set(n * 1_000 * MS, Alarm::Seek);
@@ -256,24 +233,9 @@ mod tests {
         }
         assert_eq!(timers.multiplier(), 1 + HEALTH_WORST);
         for n in 0..10 {
-            timers.set(n * MS, Alarm::Foca(Timer::ProbeRandomMember(0)));
+            timers.set(n * MS, Alarm::Beat);
             timers.due(n * MS);
         }
         assert_eq!(timers.multiplier(), 1);
-    }
-
-    #[test]
-    fn health_comes_back_without_anybody_to_probe() {
-        let mut timers = Timers::default();
-        timers.presume_late(HEALTH_WORST);
-        let mut seek = |at: Duration| {
-            timers.set(at, Alarm::Seek);
-            timers.due(at);
-            timers.multiplier()
-        };
-        let soon = (1..=20).map(|n| seek(n * 100 * MS)).last();
-        assert!(soon >= Some(HEALTH_WORST), "one in a while, however often it seeks");
-        let later = (3..=30).map(|n| seek(n * 1_000 * MS)).last();
-        assert_eq!(later, Some(1));
     }
 }

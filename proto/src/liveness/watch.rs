@@ -1,69 +1,208 @@
-//! Each member watches the member that comes next by id, besides those that SWIM probes at random.
+//! Watching: each member sends a beat to the member that comes next by id.
 //!
-//! SWIM draws the members that it probes, so perhaps nobody draws a silent member for many periods:
-//! among 32 nodes, one silent member in 400 is not drawn for six periods. On a ring this cannot
-//! happen: the member before a dead one asks it within [`pace::WATCH_PERIOD`]. Where that member
-//! died as well, random probes find both, and then the next member before them watches. Suresh et
-//! al., "Stable and Consistent Membership at Scale with Rapid" (2018), section 4.1, watch on rings
-//! alone; here the ring only bounds what chance leaves.
+//! One beat serves both ends. The receiver misses it when the sender is dead, and the sender misses
+//! the transport's confirmation when the receiver is dead. So two members watch each member, for two
+//! packets in a period. Suresh et al., "Stable and Consistent Membership at Scale with Rapid" (2018),
+//! section 4.1, watch on rings, too.
+//!
+//! Where neighbours die together, each member that is accused makes its watcher ask the next two.
+//! So a gap of any length is found in a logarithmic number of steps.
+//!
+//! A beat also carries two numbers: one for whom its sender takes for alive, and one for what its
+//! replica holds. While the numbers agree around the ring, nothing else has to be said.
 
-use std::ops::Bound;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use foca::Member;
+use rand::RngExt;
 
-use super::doubt::Evidence;
-use super::timers::Alarm;
-use super::{Liveness, State, pace};
+use super::codec::{Beat, Message, Wanted};
+use super::timers::{Alarm, Step};
+use super::{Evidence, Liveness, Outputs, State, pace};
 use crate::id::NodeId;
+use crate::overlay::Side;
+use crate::time::Now;
+
+/// What a node keeps in mind about its watch.
+#[derive(Debug, Default)]
+pub(super) struct Watch {
+    /// The member whose beats are expected.
+    expected: Option<NodeId>,
+    /// The members from which a sign of life is awaited: on which side each stands, and how often
+    /// it will still be asked.
+    awaited: BTreeMap<NodeId, (Side, u8)>,
+    /// When a kept member was visited last.
+    visited: Duration,
+    /// The number for what this node's replica holds.
+    mark: u32,
+    /// This node's mark and that of the expected member, at its last beat.
+    marks: (u32, u32),
+    /// In how many beats in a row the expected member had another view.
+    other_views: u32,
+}
+
+impl Watch {
+    /// Awaits nothing from this member any more. Returns its side if something was awaited.
+    pub(super) fn forget(&mut self, node: NodeId) -> Option<Side> {
+        self.awaited.remove(&node).map(|(side, _)| side)
+    }
+}
 
 impl Liveness {
-    /// Begins to watch, where there is more than one other member: a single one is probed all the
-    /// time.
+    /// The beats of this node carry this number from now on. It stands for what the replica holds;
+    /// [`Outputs::differs`] names a member whose beats carry another one.
+    pub fn mark(&mut self, mark: u32) {
+        self.watch.mark = mark;
+    }
+
+    /// The transport has confirmed that [`Outputs::beat`] arrived at `node`, and measures this round
+    /// trip.
+    pub fn confirmed(&mut self, now: Now, node: NodeId, rtt: Duration) -> Outputs {
+        if self.wake(now) && self.is_active(&node) {
+            self.overlay.measured(node, rtt);
+            self.timers.judge_probe(node, true);
+            self.note(node).heard = Some(self.now);
+            self.end_wait(node);
+        }
+        self.settle()
+    }
+
+    /// Sets the alarms of the watch, where the neighbours have changed.
     pub(super) fn keep_watch(&mut self) {
-        if !self.watching && self.foca.num_members() > 1 {
-            self.watching = true;
-            self.outside.timers.set(self.outside.now + pace::WATCH_PERIOD, Alarm::Watch);
+        if self.table.len() > 1 && !self.timers.is_set(Alarm::Beat) {
+            // Nodes that start together do not beat together.
+            self.timers.set(self.now + pace::BEAT.mul_f64(self.rng.random()), Alarm::Beat);
+        }
+        let expected = self.overlay.watched(Side::Before);
+        if std::mem::replace(&mut self.watch.expected, expected) != expected {
+            self.expect_beat();
         }
     }
 
-    /// Asks the member that this node watches.
-    pub(super) fn watch(&mut self) {
-        self.watching = false;
-        let since = self.outside.now;
-        let is_asked = |node: NodeId| self.outside.timers.any(|alarm| alarm.watches(node));
-        if let Some(watched) = self.watched().filter(|node| !is_asked(*node)) {
-            self.ask_watched(watched, since, pace::WATCH_ASKS);
+    fn expect_beat(&mut self) {
+        match self.watch.expected {
+            Some(node) => {
+                let deadline = self.now + pace::BEAT + self.patience(pace::BEAT_LATE, &node);
+                self.timers.set(deadline, Alarm::Expect);
+            }
+            None => self.timers.cancel(Alarm::Expect),
         }
-        self.keep_watch();
     }
 
-    /// Asks a member that was not heard of `since`, or doubts it when it was asked often enough.
-    pub(super) fn ask_watched(&mut self, node: NodeId, since: Duration, asks_left: u8) {
-        let Some(entry) = self.members.get(&node) else { return };
-        let heard = entry.standing.heard.is_some_and(|heard| heard > since);
-        let (Some(life), State::Alive, false) = (entry.life, entry.standing.state, heard) else {
+    /// Sends the beat, and now and then one more to another kept member.
+    pub(super) fn beat(&mut self) {
+        if self.table.len() > 1 {
+            self.timers.set(self.now + pace::BEAT, Alarm::Beat);
+        }
+        let (life, incarnation) = (self.life, self.incarnation);
+        let beat = Beat { life, incarnation, view: self.table.view(&life), mark: self.watch.mark };
+        let Some(next) = self.overlay.watched(Side::After) else { return };
+        self.outputs.beat = Some((next, beat.encode()));
+        if self.await_sign(next, Side::After) {
+            self.wait_for_watched(next);
+        }
+        if self.now >= self.watch.visited + pace::VISIT {
+            self.visit(&beat);
+        }
+    }
+
+    /// Sends a beat to the kept member with which this node has not spoken for the longest time. The
+    /// transport then finds out whether the path to that member still works.
+    fn visit(&mut self, beat: &Beat) {
+        let watched = [Side::After, Side::Before].map(|side| self.overlay.watched(side));
+        let others = self.overlay.kept().alive.iter().filter(|it| !watched.contains(&Some(**it)));
+        let spoken = |node: &&NodeId| self.notes.get(node).and_then(|it| it.heard.max(it.visited));
+        if let Some(node) = others.min_by_key(spoken).copied() {
+            self.note(node).visited = Some(self.now);
+            self.outputs.send.push((node, beat.encode()));
+        }
+        self.watch.visited = self.now;
+    }
+
+    /// The beat of the member before this node did not come.
+    pub(super) fn miss_beat(&mut self) {
+        self.watch.expected = self.overlay.watched(Side::Before);
+        self.expect_beat();
+        if let Some(node) = self.watch.expected.filter(|node| self.await_sign(*node, Side::Before))
+        {
+            self.ask_watched(node);
+        }
+    }
+
+    /// Begins to await a sign of life from a member. Answers `false` if one is awaited already.
+    fn await_sign(&mut self, node: NodeId, side: Side) -> bool {
+        let is_new = !self.watch.awaited.contains_key(&node);
+        self.watch.awaited.entry(node).or_insert((side, pace::WATCH_ASKS));
+        is_new
+    }
+
+    /// Asks a member that gave no sign of life, or doubts it when it was asked often enough.
+    pub(super) fn ask_watched(&mut self, node: NodeId) {
+        match self.watch.awaited.get_mut(&node) {
+            None => {}
+            Some((_, 0)) => self.doubt(node, Evidence::Missed),
+            Some((_, asks_left)) => {
+                *asks_left -= 1;
+                self.ask(node);
+                self.wait_for_watched(node);
+            }
+        }
+    }
+
+    fn wait_for_watched(&mut self, node: NodeId) {
+        // A member whose round trip was never measured may be far away, and needs a handshake first.
+        let wait = if self.rtt(&node).is_some() { pace::ASK_WATCHED } else { pace::PROBE_TIMEOUT };
+        self.wait_for(node, Step::AskWatched, wait);
+    }
+
+    /// A watched member on this side was accused: asks the next ones behind it.
+    pub(super) fn ask_further(&mut self, side: Side) {
+        let room = pace::AWAITED_MAX.saturating_sub(self.watch.awaited.len());
+        let seats = self.table.ring().around(self.table.me(), side);
+        let alive = seats.filter(|seat| self.table.state(*seat) == State::Alive);
+        let free =
+            alive.map(|it| self.table.id(it)).filter(|it| !self.watch.awaited.contains_key(it));
+        for node in free.take(room.min(2)).collect::<Vec<_>>() {
+            self.await_sign(node, side);
+            self.ask_watched(node);
+        }
+    }
+
+    /// Any datagram of a member is a sign of life.
+    pub(super) fn hear_watched(&mut self, node: NodeId) {
+        self.end_wait(node);
+        if self.watch.expected == Some(node) {
+            self.expect_beat();
+        }
+    }
+
+    fn end_wait(&mut self, node: NodeId) {
+        if self.watch.forget(node).is_some() {
+            self.timers.cancel_all(node, &[Step::AskWatched]);
+            if self.note(node).doubt == Some(Evidence::Missed) {
+                self.drop_doubt(node);
+            }
+        }
+    }
+
+    /// Compares the numbers of a beat with those of this node. One difference means nothing, since
+    /// news may be on their way.
+    pub(super) fn hear_beat(&mut self, beat: &Beat) {
+        let (node, marks) = (beat.life.node, (self.watch.mark, beat.mark));
+        let is_expected = self.watch.expected == Some(node);
+        let lasts = !is_expected || std::mem::replace(&mut self.watch.marks, marks) == marks;
+        if marks.0 != marks.1 && lasts {
+            self.outputs.differs = Some(node);
+        }
+        if !is_expected || self.table.count(State::Unknown) > 0 {
             return;
-        };
-        let Some(asks_left) = asks_left.checked_sub(1) else {
-            return self.doubt(node, Evidence::Missed);
-        };
-        self.ask(life, Member::new(life, entry.incarnation, foca::State::Alive));
-        // A member whose round trip was never measured may be far away, and its answer to this
-        // question does not measure it.
-        let wait = match self.outside.rtt(node) {
-            Some(_) => pace::ASK_WATCHED,
-            None => pace::RTT_MAX / u32::from(pace::WATCH_ASKS),
-        };
-        let wait = self.outside.patience(wait, node, 1.5);
-        let again = Alarm::AskWatched { node, since, asks_left };
-        self.outside.timers.set(self.outside.now + wait, again);
-    }
-
-    /// The next member by id that is alive; after the last comes the first.
-    fn watched(&self) -> Option<NodeId> {
-        let after = self.members.range((Bound::Excluded(self.me), Bound::Unbounded));
-        let mut ring = after.chain(self.members.range(..self.me));
-        ring.find(|(_, entry)| entry.standing.state == State::Alive).map(|(node, _)| *node)
+        }
+        let agrees = beat.view == self.table.view(&self.life);
+        let count = if agrees { 0 } else { self.watch.other_views.wrapping_add(1) };
+        self.watch.other_views = count;
+        // A difference that a table does not end is looked at ever more rarely.
+        if count > 1 && (count.is_power_of_two() || count.is_multiple_of(pace::COMPARE_BEATS_MAX)) {
+            self.send(node, Message::Announce(Wanted::All), Vec::new());
+        }
     }
 }

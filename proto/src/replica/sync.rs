@@ -37,6 +37,7 @@ use super::floor::{Agreed, Consent, Cut, Floor, FloorMark};
 use super::vector::{Dot, Vector, Writer};
 use crate::codec::{self, DecodeError};
 use crate::id::NodeId;
+use crate::overlay::Kept;
 
 /// How large an encoded frame may be: one change of the largest size, and what wraps it.
 pub const FRAME_BYTES_MAX: usize = CHANGE_BYTES_MAX + 4096;
@@ -47,14 +48,9 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// How many changes go into one frame. Its receiver merges them without a pause, and syncs its disk once.
 const CHUNK_CHANGES: usize = 256;
 
-/// Up to this many members, a node pushes a change to all others directly. Where there are more, it
-/// pushes to a few ([`FANOUT`]), and each of these passes the change on to a few more.
-pub const DIRECT_MAX: usize = 64;
-
-/// To how many members a node pushes a change where there are more than [`DIRECT_MAX`]. With eight,
-/// epidemic pushing misses fewer than one member in a thousand (Demers et al., section 1.4);
-/// anti-entropy reaches the missed ones.
-pub const FANOUT: usize = 8;
+/// To how many of its kept members a node pushes a change, where it does not keep all. Each of them
+/// passes the change on. One is the next member on the ring, so only a lost frame misses a member.
+pub const FANOUT: usize = 5;
 
 /// From how many missing changes on a node is far behind.
 const MANY: u64 = 1000;
@@ -339,11 +335,11 @@ pub fn verified(changes: Vec<ByteBuf>) -> Result<Vec<SignedChange>, ChangeError>
 }
 
 /// The members to which a node pushes a change, and whether they are to pass it on.
-pub fn targets(others: &[NodeId], rng: &mut impl Rng) -> (Vec<NodeId>, bool) {
-    if others.len() < DIRECT_MAX {
-        (others.to_vec(), false)
-    } else {
-        (others.sample(rng, FANOUT).copied().collect(), true)
+pub fn targets(others: &[NodeId], kept: &Kept, rng: &mut impl Rng) -> (Vec<NodeId>, bool) {
+    match (kept.is_partial, kept.next) {
+        (false, _) => (others.to_vec(), false),
+        (true, Some(_)) => (kept.relays(FANOUT, rng), true),
+        (true, None) => (kept.members.sample(rng, FANOUT).copied().collect(), true),
     }
 }
 
@@ -442,8 +438,11 @@ mod tests {
         #[test]
         fn few_are_told_directly_and_of_many_a_few(count in 0u8..200, seed: u64) {
             let others: Vec<_> = (0..count).map(|n| NodeId([n; 32])).collect();
-            let (told, relay) = targets(&others, &mut StdRng::seed_from_u64(seed));
-            prop_assert_eq!(relay, others.len() >= DIRECT_MAX);
+            let (members, is_partial) = (others[..others.len().min(16)].to_vec(), count > 48);
+            let kept = Kept { is_partial, next: members.first().copied(), alive: members.clone(), members };
+            let (told, relay) = targets(&others, &kept, &mut StdRng::seed_from_u64(seed));
+            prop_assert_eq!(relay, is_partial);
+            prop_assert!(!relay || told.iter().all(|node| kept.has(node)) && told.first() == others.first());
             prop_assert_eq!(told.len(), if relay { FANOUT } else { others.len() });
             let distinct: std::collections::BTreeSet<_> = told.iter().collect();
             prop_assert_eq!(distinct.len(), told.len());

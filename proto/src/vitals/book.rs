@@ -99,6 +99,8 @@ pub struct Book {
     known: BTreeMap<NodeId, Known>,
     /// The node whose word was the last in the latest message.
     passed_last: Option<NodeId>,
+    /// Whether an urgent word came since [`Book::take_urgent`].
+    has_urgent: bool,
 }
 
 fn short(node: &NodeId) -> Short {
@@ -112,7 +114,7 @@ impl Book {
         let facts = own.facts();
         let own = Word::sign(&key, datacenter, Moment { boot, count: 1 }, facts.clone());
         let (members, known) = (BTreeMap::new(), BTreeMap::new());
-        Self { key, datacenter, own, facts, members, known, passed_last: None }
+        Self { key, datacenter, own, facts, members, known, passed_last: None, has_urgent: false }
     }
 
     /// From now on, the words of these members are kept.
@@ -137,6 +139,12 @@ impl Book {
 
     fn speak(&mut self, moment: Moment) {
         self.own = Word::sign(&self.key, self.datacenter, moment, self.facts.clone());
+    }
+
+    /// Whether a member has said something urgent since the last call: see
+    /// [`Vitals::is_urgent_after`].
+    pub fn take_urgent(&mut self) -> bool {
+        std::mem::take(&mut self.has_urgent)
     }
 
     /// How many nodes a message of this node names.
@@ -277,6 +285,8 @@ impl Book {
                 self.speak(word.moment.next());
                 continue;
             }
+            let is_urgent = |known: &Known| word.vitals.is_urgent_after(&known.word.vitals);
+            self.has_urgent = self.has_urgent || self.known.get(&node).is_none_or(is_urgent);
             self.known.insert(node, Known { word, heard });
             news = true;
         }
