@@ -1,6 +1,7 @@
 //! Links: this node's own, shown and set, and the ones in use with the other members.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use peerage_proto::access::Caller;
 use peerage_proto::address::Address;
@@ -13,6 +14,7 @@ use peerage_proto::api::text::url_encoded;
 use peerage_proto::api::{ApiError, ErrorCode};
 use peerage_proto::id::NodeId;
 use peerage_proto::links::{Link, LinkError, Priority, in_order};
+use tokio::time::timeout;
 
 use super::failure::{member, standalone, unresolved};
 use super::settings::lasting;
@@ -21,6 +23,9 @@ use crate::host::clock::rfc3339;
 use crate::host::links::{LinksError, LinksHandle, Origin};
 use crate::mesh::PeerStatus;
 use crate::node::Node;
+
+/// How long the dial of a member may take whose links are asked for.
+const MEASURED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Serve<GetLinks> for Agent {
     async fn serve(&self, _: &Caller, _: GetLinks) -> Answer<Links> {
@@ -69,7 +74,13 @@ impl Serve<GetNodeLinks> for Agent {
     async fn serve(&self, _: &Caller, request: GetNodeLinks) -> Answer<PeerLinks> {
         let membership = member(&self.node)?;
         let roster = membership.roster();
-        let id = roster.resolve(&request.node).map_err(|e| unresolved(&e))?.id.to_string();
+        let id = roster.resolve(&request.node).map_err(|e| unresolved(&e))?.id;
+        // Among many members there is no connection with most. One is made, so that there is a path
+        // and a round trip to tell. If that fails, the answer says that nothing was measured.
+        if membership.members.kept().is_partial && membership.members.alive().contains(&id) {
+            let _ = timeout(MEASURED_WITHIN, membership.mesh.connect(id)).await;
+        }
+        let id = id.to_string();
         let found = members::members(&self.node).into_iter().find(|member| member.id == id);
         // The roster never forgets a node; this one may have left its Data Center in between.
         found.map(|found| peer_links(&self.node, found)).ok_or_else(standalone)

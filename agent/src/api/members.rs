@@ -206,8 +206,7 @@ impl<'a> View<'a> {
         let clock_ahead_ms = vitals.filter(|_| alive).and_then(|v| v.clock_ahead_ms);
         // What a node said of itself before it was gone tells nothing of it now.
         let told = vitals.filter(|_| alive).map_or(&[][..], |v| &v.notices);
-        let rtt = standing.and_then(|standing| standing.rtt);
-        let rtt = rtt.or_else(|| peer.as_ref().map(|peer| peer.rtt));
+        let rtt = peer.as_ref().map(|peer| peer.rtt);
         Member {
             state: shown(state),
             // The hello tells the version at once, the vitals later; what the vitals tell counts.

@@ -39,6 +39,8 @@ pub struct Figures {
     pub members: Vec<Member>,
     /// What the mesh did since the agent started.
     pub mesh: Totals,
+    /// With how many members there is a connection.
+    pub peers: usize,
     /// How many changes of settings it took in since the agent started.
     pub changes: u64,
     /// How many documents stand in the folder for programs; `None` where it is turned off.
@@ -103,6 +105,7 @@ impl Agent {
             status: status::status(self, &members).await?,
             members,
             mesh: self.node.mesh().totals(),
+            peers: self.node.mesh().peers().len(),
             changes: self.node.changes().count(),
             mirror: self.programs.mirror_counts(),
             consumers: self.programs.consumer_counts(),

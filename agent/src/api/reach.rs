@@ -31,7 +31,7 @@ pub(super) async fn check_removal(horizon: &Horizon, datacenter: &str, name: &st
 
 /// What this node says of a member that is down, by what it sees of the others.
 pub(super) fn of_silent(why: &str, standing: &Standing, sight: &Sight) -> String {
-    let never = standing.why == Why::NeverHeard || standing.heard.is_none();
+    let never = standing.why == Why::NeverHeard || !standing.was_alive;
     let mut words = match (&sight.isolation, sight.tells_who_is_gone()) {
         (Some(isolation), _) => format!("{isolation}: look at this host first; {why}"),
         (None, false) => format!("{why}; {}: look at both hosts", few(sight)),

@@ -5,6 +5,7 @@ use peerage_proto::api::Span;
 use peerage_proto::api::links::{
     ConfirmLinks, GetLinks, GetNodeLinks, LinkWish, Links, OwnLink, PeerLinks, ResetLinks, SetLinks,
 };
+use peerage_proto::api::members::MemberState;
 
 use super::table::Table;
 use super::text::{UNKNOWN, or_unknown};
@@ -139,7 +140,9 @@ fn of_node(links: &PeerLinks) -> Table {
 }
 
 fn rtt(peer: &PeerLinks) -> String {
-    peer.rtt_ms.map_or(UNKNOWN.to_owned(), |rtt_ms| format!("{rtt_ms:.1}ms"))
+    let missing =
+        if peer.state == MemberState::Alive { super::text::NOT_MEASURED } else { UNKNOWN };
+    peer.rtt_ms.map_or(missing.to_owned(), |rtt_ms| format!("{rtt_ms:.1}ms"))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use super::completion::nodes;
 use super::follow::{again, may_pass};
 use super::sse::Subscription;
 use super::table::Table;
-use super::text::{UNKNOWN, age, count, or_unknown, short};
+use super::text::{NOT_MEASURED, UNKNOWN, age, count, or_unknown, short};
 use super::{Client, Console, Outcome};
 
 /// How often `--watch` looks without an event: for a person, who sees ages and round trips; and for
@@ -138,6 +138,9 @@ fn message(member: &Member) -> String {
 
 /// How a member is reached, with the link in use and the round trip where they are known.
 fn path(member: &Member) -> String {
+    if member.state == MemberState::Alive && member.path == "-" {
+        return NOT_MEASURED.to_owned();
+    }
     let mut words = vec![or_unknown(Some(&member.path)).to_owned()];
     words.extend(member.link.clone());
     words.extend(member.rtt_ms.map(|rtt_ms| format!("{rtt_ms:.1}ms")));

@@ -59,6 +59,7 @@ fn way(to: &Reached) -> String {
     match (&to.state, to.rtt_ms) {
         (MemberState::Down, _) => "no".to_owned(),
         (_, Some(rtt_ms)) if to.path == "direct" => format!("{rtt_ms:.1}ms"),
+        (MemberState::Alive, _) if to.path == "-" => super::text::NOT_MEASURED.to_owned(),
         _ => to.path.clone(),
     }
 }

@@ -8,6 +8,9 @@ use serde_json::Value;
 /// What stands for the unknown.
 pub(super) const UNKNOWN: &str = "-";
 
+/// What stands for the path to a member that is alive, and with which no connection is held.
+pub(super) const NOT_MEASURED: &str = "not measured";
+
 /// How many characters of an id or digest are shown to people.
 const SHORT_CHARS: usize = 8;
 

@@ -50,6 +50,8 @@ pub struct Ground {
     pub clock: Clock,
     /// How the host is looked at.
     pub look: Look,
+    /// With how many members this node keeps connections at most.
+    pub connections: usize,
     /// How its network is looked at.
     pub network: NetworkLook,
     /// The mesh's socket.
@@ -143,6 +145,7 @@ pub async fn assemble(ground: Ground) -> anyhow::Result<Assembled> {
         version: env!("CARGO_PKG_VERSION").into(),
         clock,
         look,
+        connections: ground.connections,
         network,
         store: store.clone(),
         mesh,

@@ -123,6 +123,7 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
         addresses: addresses.clone(),
         clock,
         look: Sample::of_this_host,
+        connections: config.connections,
         network: host_network,
         underlay,
         bind: Arc::new(Underlay::bind),

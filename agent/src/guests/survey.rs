@@ -25,6 +25,9 @@ use super::keeper::Keeper;
 use crate::membership::Membership;
 use crate::node::Node;
 
+/// How long before the verdict on a node it has usually fallen silent.
+const MISSED_WITHIN: Duration = Duration::from_secs(2);
+
 /// How long a node is followed after the last look, and how long its inventory is remembered after that.
 const LEASE: Duration = Duration::from_secs(60);
 const REMEMBERED: Duration = Duration::from_secs(600);
@@ -372,7 +375,11 @@ impl Survey {
     /// When a node was last heard, in milliseconds since 1970; 0 for never.
     fn heard_ms(&self, standing: Option<&Standing>) -> u64 {
         let now = self.node.now();
-        let silent = standing.and_then(|it| it.heard).map(|heard| now.mono.saturating_sub(heard));
+        // Most members are seldom heard directly, but their neighbours miss them within seconds.
+        let missed = standing.filter(|it| it.was_alive && is_away(Some(it)));
+        let missed = missed.map(|it| it.since.saturating_sub(MISSED_WITHIN));
+        let heard = standing.and_then(|it| it.heard).max(missed);
+        let silent = heard.map(|heard| now.mono.saturating_sub(heard));
         silent.map_or(0, |silent| now.wall_ms.saturating_sub(silent.as_millis() as u64))
     }
 

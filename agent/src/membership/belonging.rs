@@ -1,5 +1,5 @@
-//! Acts on changes of the roster: it tells of each change, connects with new members, and closes
-//! the connections with nodes that are no longer members.
+//! Acts on changes of the roster: it tells of each change, and closes the connections
+//! with nodes that are no longer members.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,6 @@ use super::chronicle::Chronicle;
 use super::end::End;
 use super::greeting::Greeting;
 use super::members::Members;
-use super::openings::CONNECT_ALL_MAX;
 use super::tasks::Tasks;
 use crate::feed::Happening;
 use crate::mesh::Mesh;
@@ -23,10 +22,6 @@ use crate::mesh::Mesh;
 /// How long the connection with a peer that was put out stays open, so that the peer still hears of
 /// it.
 const PARTING_LINGER: Duration = Duration::from_secs(1);
-
-/// The member with the higher id waits this long for the other member's dial before it dials
-/// itself.
-const DIALLED_WITHIN: Duration = Duration::from_millis(250);
 
 /// The task that acts on every change of the roster.
 pub(super) struct Belonging {
@@ -48,8 +43,6 @@ impl Belonging {
         let me = self.members.me;
         let mut views = self.members.views();
         let mut before = views.borrow_and_update().roster.clone();
-        let nobody = Roster::default();
-        self.connect_with_new(&before, &nobody);
         loop {
             let roster = views.borrow_and_update().roster.clone();
             for event in roster.events_since(&before) {
@@ -65,9 +58,9 @@ impl Belonging {
             });
             self.greeting.renew().await;
             self.mesh.review_paths();
-            // Once this node belongs again, it connects with all.
-            let was_out = before.member(&me).is_some_and(|me| !me.is_current());
-            self.connect_with_new(&roster, if was_out { &nobody } else { &before });
+            if before.member(&me).is_some_and(|me| !me.is_current()) {
+                self.connect_again();
+            }
             self.part_with_gone(&roster);
             let is_out = roster.member(&me).is_some_and(|me| !me.is_current());
             if is_out && !self.appeal.goes_on().await {
@@ -83,21 +76,11 @@ impl Belonging {
         }
     }
 
-    /// Connects with members that are new, so that each is seen at once.
-    fn connect_with_new(&self, roster: &Roster, before: &Roster) {
-        if roster.current().count() > CONNECT_ALL_MAX {
-            return;
-        }
-        let me = self.members.me;
-        for peer in roster.others(me).filter(|id| !before.is_current(id)) {
+    /// Connects with the kept members, which refused this node while it did not belong.
+    fn connect_again(&self) {
+        for peer in self.members.kept().members {
             let mesh = self.mesh.clone();
             self.tasks.spawn(async move {
-                if me > peer {
-                    // The member with the lower id dials first. This node dials only if that member
-                    // did not, perhaps because it is not up yet: of two dials at once one would be
-                    // wasted.
-                    tokio::time::sleep(DIALLED_WITHIN).await;
-                }
                 if let Err(error) = mesh.connect(peer).await {
                     debug!(peer = %peer.short(), %error, "not connected");
                 }

@@ -1,4 +1,7 @@
 //! Tells the others this node's digest, and runs a session with a member that holds something else.
+//!
+//! The digest is told for a few seconds after it has changed. While nothing changes, a short form of it
+//! rides on the beats of the failure detector, and no message is sent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,10 +13,11 @@ use peerage_proto::id::NodeId;
 use peerage_proto::vitals::Held;
 use peerage_proto::wire::StreamKind;
 use rand::seq::IndexedRandom;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use super::inbound::Lent;
+use super::liveness::LivenessHandle;
 use super::members::Members;
 use super::sessions::Sessions;
 use super::tasks::Tasks;
@@ -30,7 +34,14 @@ const SESSIONS_BEGUN_MAX: usize = 4;
 /// 1.3).
 const COMPARE_EVERY: Duration = Duration::from_secs(2);
 
-/// How often this node runs a session with the member that it tells, whatever the member holds: once in
+/// How often this node tells a digest that has changed.
+const TELLINGS: u32 = 3;
+
+/// How often at most a digest that is the same is answered. An answer looks like a telling, so this is
+/// longer than any round trip.
+const ANSWER_EVERY: Duration = Duration::from_secs(30);
+
+/// How often this node runs a session with one member, whatever the member holds: once in
 /// so many times, which is about every ten minutes. A member that signs different changes under one
 /// number can choose them so that the digests are the same; a session finds them out.
 const LOOK_CLOSER_IN: u32 = 256;
@@ -49,7 +60,12 @@ const DIFFERING_MAX: usize = 16;
 const TELL_EVERY: Duration = Duration::from_millis(200);
 
 /// Tells the others of this node's digest and name.
-pub(super) async fn tell_vitals(me: NodeId, replica: ReplicaHandle, vitals: VitalsHandle) {
+pub(super) async fn tell_vitals(
+    me: NodeId,
+    replica: ReplicaHandle,
+    vitals: VitalsHandle,
+    liveness: LivenessHandle,
+) {
     let (mut progress, mut views) = (replica.progress(), replica.views());
     loop {
         let (digest, held) = {
@@ -58,6 +74,8 @@ pub(super) async fn tell_vitals(me: NodeId, replica: ReplicaHandle, vitals: Vita
             (HEXLOWER.decode(progress.digest.as_bytes()).ok(), held)
         };
         let name = views.borrow_and_update().roster.name_of(&me);
+        let start = digest.as_ref().and_then(|digest| digest.first_chunk().copied());
+        liveness.mark(start.map_or(0, u32::from_be_bytes));
         vitals.tell(|own| {
             own.digest = digest;
             own.held = Some(held);
@@ -84,6 +102,7 @@ struct Difference {
 /// tells another digest.
 pub(super) async fn compare_digests(
     from: Lent<Message>,
+    mut beats: watch::Receiver<Option<NodeId>>,
     members: Members,
     sessions: Sessions,
     mesh: Mesh,
@@ -93,6 +112,10 @@ pub(super) async fn compare_digests(
     let room = Arc::new(Semaphore::new(SESSIONS_BEGUN_MAX));
     let mut differing: BTreeMap<NodeId, Difference> = BTreeMap::new();
     let (mut tell_at, mut agreed) = (Instant::now() + drawn(COMPARE_EVERY), Instant::now());
+    // The digest that is being told, and how often it still will be.
+    let (mut told, mut tellings) = (String::new(), 0);
+    let mut answered: Option<Instant> = None;
+    let tell = |peer: NodeId| mesh.send_message(peer, StreamKind::Digest, sessions.digest().into());
     loop {
         let due = differing.values().map(|difference| difference.due).min();
         tokio::select! {
@@ -102,16 +125,33 @@ pub(super) async fn compare_digests(
                 if sessions.agrees(peer, &theirs).await {
                     agreed = Instant::now();
                     differing.remove(&peer);
+                    // The peer may want to know that, and this node would not tell it by itself.
+                    if tellings == 0 && answered.is_none_or(|at| at.elapsed() >= ANSWER_EVERY) {
+                        answered = Some(Instant::now());
+                        tell(peer);
+                    }
                 } else if differing.len() < DIFFERING_MAX {
                     let due = Instant::now() + PUSH_TIME;
                     differing.entry(peer).or_insert(Difference { theirs, ours, due });
                 }
             }
+            Ok(()) = beats.changed() => beats.borrow_and_update().iter().copied().for_each(tell),
             () = tokio::time::sleep_until(tell_at) => {
                 tell_at = Instant::now() + drawn(COMPARE_EVERY);
-                let alive: Vec<NodeId> = members.alive().into_iter().collect();
+                let ours = sessions.digest();
+                if ours != told {
+                    (told, tellings) = (ours, TELLINGS);
+                }
+                if sessions.is_agreed() {
+                    agreed = Instant::now();
+                }
+                let awaits = sessions.awaits_receipts();
+                let alive = if awaits { Vec::from_iter(members.alive()) } else { members.kept().alive };
                 if let Some(peer) = alive.choose(&mut rand::rng()) {
-                    mesh.send_message(*peer, StreamKind::Digest, sessions.digest().into());
+                    if tellings > 0 || awaits || !sessions.is_agreed() {
+                        tellings = tellings.saturating_sub(1);
+                        tell(*peer);
+                    }
                     if rand::random_ratio(1, LOOK_CLOSER_IN) {
                         begin(*peer, &sessions, &room, &tasks);
                     }

@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
 use super::inbound::Lent;
+use super::keeping::ask_about_cut;
 use super::members::Members;
 use super::tasks::Tasks;
 use crate::host::clock::Clock;
@@ -199,11 +200,14 @@ impl Forgetting {
         let question = CutQuestion::Agree(cut.clone()).encode();
         let mut answers = stream::iter(self.others(members))
             .map(async |peer| {
-                (peer, self.mesh.ask(peer, StreamKind::Cut, &question, ANSWER_MAX).await)
+                (
+                    peer,
+                    ask_about_cut((&self.members, &self.mesh), peer, &question, ANSWER_MAX).await,
+                )
             })
             .buffer_unordered(ASKED_AT_ONCE);
         while let Some((peer, answer)) = answers.next().await {
-            match answer.ok().and_then(|(answer, _)| CutAnswer::decode(&answer).ok()) {
+            match answer.ok().and_then(|answer| CutAnswer::decode(&answer).ok()) {
                 Some(CutAnswer::Agreed(consent)) if consent.is_of(&peer, cut) => {
                     consents.push((peer, consent));
                 }
@@ -221,7 +225,7 @@ impl Forgetting {
     async fn tell_all(&self, members: &Membership, agreed: Agreed) {
         let told = CutQuestion::Add(agreed).encode();
         let telling = stream::iter(self.others(members))
-            .map(|peer| self.mesh.ask(peer, StreamKind::Cut, &told, ANSWER_MAX))
+            .map(|peer| ask_about_cut((&self.members, &self.mesh), peer, &told, ANSWER_MAX))
             .buffer_unordered(ASKED_AT_ONCE);
         telling.for_each(|_| async {}).await;
     }

@@ -7,14 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use peerage_proto::id::NodeId;
 use peerage_proto::identity::Keypair;
 use peerage_proto::liveness::{Evidence, Liveness, LivenessEvent, Outputs, Standing};
+use peerage_proto::overlay::Kept;
 use peerage_proto::time::Now;
-use rand::rngs::StdRng;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -30,7 +31,7 @@ const EVENTS_LEN: usize = 1_024;
 /// How many datagrams are handled before the detector's alarms are looked at again.
 const BATCH_MAX: usize = 64;
 
-/// Round trips and the times when members were last heard of are published this often at most, if
+/// The times when members were last heard of are published this often at most, if
 /// nothing changed that matters more.
 const REFRESH: Duration = Duration::from_secs(2);
 
@@ -39,8 +40,18 @@ pub type Standings = Arc<BTreeMap<NodeId, Standing>>;
 
 /// Sends datagrams to peers. It never waits: a datagram that cannot leave at once is dropped.
 pub trait Datagrams: Send + 'static {
-    /// Sends a datagram to `node`, if a connection with it stands.
+    /// Sends a datagram to `node`.
     fn send_datagram(&self, node: NodeId, datagram: Bytes);
+
+    /// Sends a datagram of which the caller finds out by itself whether it arrived.
+    fn send_beat(&self, node: NodeId, datagram: Bytes) {
+        self.send_datagram(node, datagram);
+    }
+
+    /// How often `node` has confirmed packets, and the round trip to it; `None` without a connection.
+    fn confirmations(&self, _node: NodeId) -> Option<(u64, Duration)> {
+        None
+    }
 }
 
 impl<F: Fn(NodeId, Bytes) + Send + 'static> Datagrams for F {
@@ -72,15 +83,17 @@ pub struct LivenessHandle {
     standings: watch::Receiver<Standings>,
     health: watch::Receiver<u32>,
     events: broadcast::Sender<LivenessEvent>,
+    mark: Arc<AtomicU32>,
+    differing: watch::Receiver<Option<NodeId>>,
 }
 
 impl LivenessHandle {
-    /// Starts the task for the node with this key in its `boot`. `start` is the zero of the times in
-    /// [`Standing`]; `inbox` should hold [`INBOX_LEN`] datagrams.
+    /// Starts the task for the node with this key. It tells `kept` whom the node keeps. `start` is the
+    /// zero of the times in [`Standing`]; `inbox` should hold [`INBOX_LEN`] datagrams.
     pub fn spawn(
         key: Keypair,
-        boot: u64,
-        rng: StdRng,
+        core: Liveness,
+        kept: watch::Sender<Kept>,
         start: Instant,
         members: watch::Receiver<BTreeSet<NodeId>>,
         inbox: mpsc::Receiver<Heard>,
@@ -90,8 +103,13 @@ impl LivenessHandle {
         let (standings_tx, standings) = watch::channel(Standings::default());
         let (health_tx, health) = watch::channel(1);
         let (events, _) = broadcast::channel(EVENTS_LEN);
+        let (mark, (differing_tx, differing)) = (Arc::<AtomicU32>::default(), watch::channel(None));
         let task = Task {
-            core: Liveness::new(key.node_id(), boot, rng),
+            core,
+            kept,
+            mark: mark.clone(),
+            differing: differing_tx,
+            beat: None,
             key,
             start,
             datagrams,
@@ -103,7 +121,17 @@ impl LivenessHandle {
             untold: Vec::new(),
         };
         tokio::spawn(task.run(members, inbox, command_rx));
-        Self { commands, standings, health, events }
+        Self { commands, standings, health, events, mark, differing }
+    }
+
+    /// From now on, beats carry this number for what the replica holds.
+    pub fn mark(&self, mark: u32) {
+        self.mark.store(mark, Ordering::Relaxed);
+    }
+
+    /// The latest member whose beats carried another number, as a value to wait on.
+    pub fn differing(&self) -> watch::Receiver<Option<NodeId>> {
+        self.differing.clone()
     }
 
     /// How the members stand, as a value to read or to wait on.
@@ -155,6 +183,11 @@ impl LivenessHandle {
 
 struct Task<D> {
     core: Liveness,
+    kept: watch::Sender<Kept>,
+    mark: Arc<AtomicU32>,
+    differing: watch::Sender<Option<NodeId>>,
+    /// The member that got the latest beat, and how often it had confirmed packets before.
+    beat: Option<(NodeId, u64)>,
     key: Keypair,
     start: Instant,
     datagrams: D,
@@ -185,8 +218,10 @@ impl<D: Datagrams> Task<D> {
                 biased;
                 command = commands.recv() => match command {
                     Some(Command::Met(node)) => {
-                        let outputs = self.core.met(self.now(), node);
-                        self.carry_out(outputs);
+                        if let Some((_, rtt)) = self.datagrams.confirmations(node) {
+                            let outputs = self.core.met(self.now(), node, rtt);
+                            self.carry_out(outputs);
+                        }
                     }
                     Some(Command::Evidence(node, evidence)) => {
                         let outputs = self.core.evidence(self.now(), node, evidence);
@@ -211,6 +246,7 @@ impl<D: Datagrams> Task<D> {
                     if count == 0 {
                         return;
                     }
+                    self.core.mark(self.mark.load(Ordering::Relaxed));
                     for Heard { from, bytes } in batch.drain(..) {
                         match self.core.heard(self.now(), from, &bytes) {
                             Ok(outputs) => self.carry_out(outputs),
@@ -229,6 +265,9 @@ impl<D: Datagrams> Task<D> {
             }
             let health = self.core.local_health_multiplier();
             self.health.send_if_modified(|known| std::mem::replace(known, health) != health);
+            if *self.kept.borrow() != *self.core.kept() {
+                self.kept.send_replace(self.core.kept().clone());
+            }
             // The standings are published once for a whole batch, since they are as long as the
             // roster.
             if !self.untold.is_empty() || (self.unpublished && self.published.elapsed() >= REFRESH)
@@ -246,20 +285,39 @@ impl<D: Datagrams> Task<D> {
     fn expire_if_due(&mut self) {
         let now = self.now();
         if self.core.next_deadline().is_some_and(|deadline| deadline <= now.mono) {
+            if let Some((node, before)) = self.beat.take()
+                && let Some((count, rtt)) = self.datagrams.confirmations(node)
+            {
+                if count == before {
+                    self.beat = Some((node, before));
+                } else {
+                    let outputs = self.core.confirmed(now, node, rtt);
+                    self.carry_out(outputs);
+                }
+            }
+            self.core.mark(self.mark.load(Ordering::Relaxed));
             let outputs = self.core.expired(now);
             self.carry_out(outputs);
         }
     }
 
     fn teach(&mut self, members: &BTreeSet<NodeId>) {
-        let outputs = self.core.members(self.now(), members);
+        let outputs = self.core.members(self.now(), members.iter().copied().collect());
         self.carry_out(outputs);
+        self.kept.send_replace(self.core.kept().clone());
         self.publish();
     }
 
     fn carry_out(&mut self, outputs: Outputs) {
         for (node, datagram) in outputs.send {
             self.datagrams.send_datagram(node, datagram.into());
+        }
+        if let Some((node, beat)) = outputs.beat {
+            self.beat = self.datagrams.confirmations(node).map(|(count, _)| (node, count));
+            self.datagrams.send_beat(node, beat.into());
+        }
+        if outputs.differs.is_some() {
+            self.differing.send_replace(outputs.differs);
         }
         self.untold.extend(outputs.notify);
     }
@@ -287,7 +345,9 @@ mod tests {
     use std::sync::Mutex;
 
     use peerage_proto::liveness::{State, Why};
+    use peerage_proto::overlay::KEPT_MAX;
     use rand::SeedableRng;
+    use rand::rngs::StdRng;
 
     use super::*;
 
@@ -319,8 +379,9 @@ mod tests {
             }
         };
         let rng = StdRng::seed_from_u64(u64::from(node));
+        let (core, kept) = (Liveness::new(id_of_me, boot, KEPT_MAX, rng), watch::Sender::default());
         let handle =
-            LivenessHandle::spawn(key(node), boot, rng, Instant::now(), members, inbox, send);
+            LivenessHandle::spawn(key(node), core, kept, Instant::now(), members, inbox, send);
         Node { id: id_of_me, handle, _members: members_tx }
     }
 

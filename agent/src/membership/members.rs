@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use peerage_proto::id::NodeId;
 use peerage_proto::liveness::{Standing, State};
+use peerage_proto::overlay::Kept;
 use peerage_proto::roster::Roster;
 use tokio::sync::watch;
 
@@ -19,12 +20,28 @@ pub struct Members {
     pub me: NodeId,
     views: watch::Receiver<Views>,
     standings: watch::Receiver<Standings>,
+    kept: watch::Receiver<Kept>,
 }
 
 impl Members {
     /// The members of the Data Center to which a replica belongs.
-    pub(super) fn new(me: NodeId, replica: &ReplicaHandle, liveness: &LivenessHandle) -> Self {
-        Self { me, views: replica.views(), standings: liveness.standings() }
+    pub(super) fn new(
+        me: NodeId,
+        replica: &ReplicaHandle,
+        liveness: &LivenessHandle,
+        kept: watch::Receiver<Kept>,
+    ) -> Self {
+        Self { me, views: replica.views(), standings: liveness.standings(), kept }
+    }
+
+    /// The members with which this node keeps a connection.
+    pub fn kept(&self) -> Kept {
+        self.kept.borrow().clone()
+    }
+
+    /// The same, as a value to wait on.
+    pub(super) fn changing_kept(&self) -> watch::Receiver<Kept> {
+        self.kept.clone()
     }
 
     /// The members, as of the last commit.

@@ -1,17 +1,13 @@
 //! What leaves for members: datagrams of the failure detector, messages of the vitals and pushes of
 //! the replica, each carried by the mesh. None of it waits for a peer.
 
-use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use peerage_proto::id::NodeId;
 use peerage_proto::wire::StreamKind;
-use tokio::sync::watch;
-use tokio::time::Instant;
 
 use super::liveness::Datagrams;
-use super::openings::Openings;
 use super::vitals::Messages;
 use crate::mesh::Mesh;
 use crate::replica::sync::Outbox;
@@ -25,32 +21,20 @@ impl Outbox for MeshOutbox {
     }
 }
 
-/// The mesh as the carrier of the failure detector's datagrams. A datagram may open a connection,
-/// as far as the openings admit that.
-pub(super) struct MeshDatagrams {
-    mesh: Mesh,
-    others: watch::Receiver<BTreeSet<NodeId>>,
-    openings: Mutex<Openings>,
-}
-
-impl MeshDatagrams {
-    /// For a Data Center of these other members.
-    pub(super) fn new(mesh: Mesh, others: watch::Receiver<BTreeSet<NodeId>>) -> Self {
-        Self { mesh, others, openings: Mutex::new(Openings::new(Instant::now())) }
-    }
-
-    fn may_open(&self, datagram: &[u8]) -> bool {
-        let mut openings = self.openings.lock().unwrap_or_else(PoisonError::into_inner);
-        let others = self.others.borrow().len();
-        openings.admit(datagram, others, self.mesh.lateness(), Instant::now())
-    }
-}
+/// The mesh as the carrier of the failure detector's datagrams.
+pub(super) struct MeshDatagrams(pub(super) Mesh);
 
 impl Datagrams for MeshDatagrams {
     fn send_datagram(&self, node: NodeId, datagram: Bytes) {
-        if self.mesh.is_connected(node) || self.may_open(&datagram) {
-            self.mesh.send_datagram(node, datagram);
-        }
+        self.0.send_datagram(node, datagram);
+    }
+
+    fn send_beat(&self, node: NodeId, datagram: Bytes) {
+        self.0.send_unwatched(node, datagram);
+    }
+
+    fn confirmations(&self, node: NodeId) -> Option<(u64, Duration)> {
+        self.0.confirmations(node)
     }
 }
 

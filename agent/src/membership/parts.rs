@@ -34,6 +34,8 @@ pub struct Parts<D> {
     pub version: String,
     /// Where this node is reached, now and later, the best first.
     pub addresses: watch::Receiver<Vec<Address>>,
+    /// With how many members this node keeps connections at most.
+    pub connections: usize,
     /// The time.
     pub clock: Clock,
     /// How the host is looked at.

@@ -14,6 +14,7 @@ use quinn::{RecvStream, SendStream};
 use rand::seq::IteratorRandom;
 use tracing::{debug, info, warn};
 
+use super::keeping::ask_about_cut;
 use super::members::Members;
 use super::outbound::MeshOutbox;
 use crate::mesh::Mesh;
@@ -165,11 +166,11 @@ impl Sessions {
         let others = roster.others(self.members.me).filter(|node| *node != peer);
         let others: Vec<NodeId> = others.sample(&mut rand::rng(), VOICES_MAX);
         let asked = others.len();
-        let answers = others
-            .into_iter()
-            .map(|member| self.mesh.ask(member, StreamKind::Cut, &question, VOICE_TIMEOUT));
+        let answers = others.into_iter().map(|member| {
+            ask_about_cut((&self.members, &self.mesh), member, &question, VOICE_TIMEOUT)
+        });
         let answers = join_all(answers).await.into_iter().flatten();
-        let answers: Vec<_> = answers.filter_map(|(a, _)| CutAnswer::decode(&a).ok()).collect();
+        let answers: Vec<_> = answers.filter_map(|a| CutAnswer::decode(&a).ok()).collect();
         let agreeing = answers.iter().filter(|answer| **answer == CutAnswer::Yes).count();
         1 + agreeing > asked - agreeing
     }
@@ -183,6 +184,16 @@ impl Sessions {
     /// The digest of what is on this node's disk.
     pub(super) fn digest(&self) -> String {
         self.replica.progress().borrow().digest.clone()
+    }
+
+    /// Whether somebody on this node waits for receipts.
+    pub(super) fn awaits_receipts(&self) -> bool {
+        self.receipts.are_awaited()
+    }
+
+    /// Whether another member is known to hold what this node holds.
+    pub(super) fn is_agreed(&self) -> bool {
+        self.receipts.knows_agreement(self.digest().as_bytes())
     }
 
     /// Whether a peer whose disk has the digest `theirs` holds what this node holds. Where that

@@ -12,7 +12,6 @@ use tracing::{debug, info, warn};
 use super::chronicle::Chronicle;
 use super::liveness::{LivenessHandle, Standings};
 use super::members::Members;
-use super::openings::CONNECT_ALL_MAX;
 use super::tasks::Tasks;
 use crate::feed::Happening;
 use crate::mesh::Mesh;
@@ -57,7 +56,7 @@ pub(super) async fn follow_liveness(
     }
 }
 
-/// Gives up the connection with a member that is down, and connects with a member that is back.
+/// Gives up the connection with a member that is down, and connects with a kept member that is back.
 fn follow_up(
     members: &Members,
     mesh: &Mesh,
@@ -69,7 +68,7 @@ fn follow_up(
         (_, State::Down) => mesh.abandon(node),
         (State::Unknown | State::Down | State::Left, State::Alive | State::Suspect) => {
             mesh.forgive(node);
-            if !mesh.is_connected(node) && members.roster().current().count() <= CONNECT_ALL_MAX {
+            if !mesh.is_connected(node) && members.changing_kept().borrow().has(&node) {
                 let mesh = mesh.clone();
                 tasks.spawn(async move {
                     // An error does no harm: whoever needs the connection dials again.

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use peerage_proto::address::Address;
 use peerage_proto::id::NodeId;
+use peerage_proto::liveness::Liveness;
+use peerage_proto::overlay::Kept;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::{Notify, mpsc, watch};
@@ -29,6 +31,7 @@ use super::inbound::{
     Inbound, answer_questions, carry_datagrams, carry_messages, serve_sessions, take_frames,
 };
 use super::isolation::{Horizon, follow_sight};
+use super::keeping::keep_connections;
 use super::lagging::Lagging;
 use super::liveness::{self, Heard, LivenessHandle};
 use super::meetings::Meetings;
@@ -75,9 +78,10 @@ impl Membership {
         let tasks = Tasks::default();
         let receipts = Arc::new(Receipts::default());
         let large = Arc::new(Notify::new());
+        let (keeps, kept) = watch::channel(Kept::default());
         let outlet = |views: watch::Receiver<Views>| {
             let outbox = Arc::new(MeshOutbox(mesh.clone()));
-            let pusher = Pusher::new(me, outbox, views.clone(), rand::random());
+            let pusher = Pusher::new(me, outbox, views.clone(), kept.clone(), rand::random());
             let (changes, happenings) = (parts.changes, parts.happenings.clone());
             Commits { pusher, changes, happenings, views, large: large.clone(), clock }
         };
@@ -88,12 +92,12 @@ impl Membership {
         let (heard, datagrams) = mpsc::channel(liveness::INBOX_LEN);
         let liveness = LivenessHandle::spawn(
             parts.key.clone(),
-            parts.boot,
-            StdRng::seed_from_u64(rand::random()),
+            Liveness::new(me, parts.boot, parts.connections, StdRng::seed_from_u64(rand::random())),
+            keeps,
             clock.zero(),
             others.subscribe(),
             datagrams,
-            MeshDatagrams::new(mesh.clone(), others.subscribe()),
+            MeshDatagrams(mesh.clone()),
         );
         let (received, messages) = mpsc::channel(vitals::INBOX_LEN);
         let vitals = VitalsHandle::spawn(
@@ -101,7 +105,7 @@ impl Membership {
             parts.boot,
             datacenter,
             own,
-            others.subscribe(),
+            (others.subscribe(), kept.clone()),
             messages,
             MeshMessages(mesh.clone()),
         );
@@ -109,7 +113,7 @@ impl Membership {
 
         let greeting = Greeting::new(me, replica.clone(), hello);
         greeting.renew().await;
-        let members = Members::new(me, &replica, &liveness);
+        let members = Members::new(me, &replica, &liveness, kept);
         let objections = Objections::new(
             members.clone(),
             mesh.clone(),
@@ -180,7 +184,14 @@ impl Membership {
             tasks(),
         ));
         self.tasks.spawn(answer_cuts(inbound.cuts, members(), replica(), tasks()));
-        self.tasks.spawn(compare_digests(inbound.digests, members(), sessions(), mesh(), tasks()));
+        self.tasks.spawn(compare_digests(
+            inbound.digests,
+            self.liveness.differing(),
+            members(),
+            sessions(),
+            mesh(),
+            tasks(),
+        ));
         let listeners =
             Listeners { standing: time, vitals: vitals(), replica: replica(), notices: notices() };
         let timekeeper = Timekeeper::new(mesh(), others.subscribe(), clock, listeners, tasks());
@@ -215,6 +226,7 @@ impl Membership {
             tasks: tasks(),
         };
         self.tasks.spawn(meetings.follow());
+        self.tasks.spawn(keep_connections(members(), mesh(), tasks()));
         self.tasks.spawn(follow_liveness(liveness(), members(), mesh(), chronicle(), tasks()));
         self.tasks.spawn(follow_standings(self.liveness.standings(), mesh()));
         self.tasks.spawn(follow_health(self.liveness.local_health_multiplier(), mesh()));
@@ -228,7 +240,7 @@ impl Membership {
         self.tasks.spawn(spread_what_is_large(opening.large, members(), sessions(), tasks()));
 
         // What is told.
-        self.tasks.spawn(tell_vitals(self.me, replica(), vitals()));
+        self.tasks.spawn(tell_vitals(self.me, replica(), vitals(), liveness()));
         self.tasks.spawn(share_keys(members(), replica()));
         self.tasks.spawn(self.lagging.clone().follow(members(), replica(), vitals(), clock));
         self.tasks.spawn(vitals::host::tell_samples(vitals(), opening.look));

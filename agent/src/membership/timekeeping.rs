@@ -1,7 +1,7 @@
 //! Compares this node's wall clock with those of its peers, tells how it stands, and keeps a node
 //! whose clock is far off from writing.
 //!
-//! Every hello carries a clock, and a few peers are asked for theirs once a minute. When this
+//! Every hello carries a clock, and a few peers are asked for theirs every 100 s. When this
 //! host's clock is set, which the monotonic clock shows, all measurements are void and the peers
 //! are asked at once: so writes that were refused are possible again within a round trip after the
 //! clock was put right.
@@ -30,10 +30,11 @@ use crate::notices::Notices;
 use crate::replica::ReplicaHandle;
 
 /// How often a few peers are asked for their clock.
-const ASK_EVERY: Duration = Duration::from_secs(60);
+const ASK_EVERY: Duration = Duration::from_secs(100);
 
-/// How many peers are asked at once.
-const ASKED_MAX: usize = 5;
+/// How many peers are asked each time, and how many when this host's clock was set.
+const ASKED: usize = 3;
+const ASKED_WHEN_SET: usize = 5;
 
 /// How long a peer may take to answer; a slow answer tells little of the time.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -187,7 +188,7 @@ impl Timekeeper {
                     if was_set || Instant::now() >= ask_at {
                         ask_at = Instant::now() + ASK_EVERY.mul_f64(rand::rng().random_range(0.8..1.2));
                         let peers = self.mesh.peers();
-                        let asked = peers.sample(&mut rand::rng(), ASKED_MAX);
+                        let asked = peers.sample(&mut rand::rng(), if was_set { ASKED_WHEN_SET } else { ASKED });
                         self.ask(asked.map(|status| status.peer).collect());
                     }
                     // Measurements from questions of peers come in one by one, so they are judged

@@ -28,9 +28,9 @@ use super::timer::QuicRuntime;
 use super::tls::Identity;
 use crate::resolver::Resolver;
 
-/// How long a connection may be silent before both sides forget it. Nothing keeps it alive: what
-/// is not used costs nothing, and comes back in one handshake.
-pub const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a connection may be silent before both sides forget it. QUIC does not keep it alive:
+/// the failure detector visits each kept member well within this time.
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// What the kernel is asked to buffer in each direction: a burst of all peers at once.
 const SOCKET_BUFFER_BYTES: usize = 2 * 1024 * 1024;
@@ -194,7 +194,7 @@ fn unproven(mut config: TransportConfig) -> TransportConfig {
 pub(super) fn transport(mtu_discovery: bool) -> TransportConfig {
     let mut config = TransportConfig::default();
     config
-        .max_idle_timeout(Some(IDLE_TIMEOUT.try_into().expect("two minutes are in range")))
+        .max_idle_timeout(Some(IDLE_TIMEOUT.try_into().expect("ten minutes are in range")))
         .keep_alive_interval(None)
         .max_concurrent_bidi_streams(SESSIONS_PER_PEER_MAX.into())
         .max_concurrent_uni_streams(STREAMS_IN_PER_PEER_MAX.into())

@@ -182,6 +182,20 @@ impl Mesh {
         self.pool.send(peer, Outgoing::Datagram(bytes));
     }
 
+    /// As [`Mesh::send_datagram`], but the mesh does not look for the peer's confirmation, and so
+    /// wakes no task. The caller looks at [`Mesh::confirmations`].
+    pub fn send_unwatched(&self, peer: NodeId, bytes: Bytes) {
+        match self.pool.peer(peer) {
+            Some(peer) => peer.send_datagram(bytes),
+            None => self.send_datagram(peer, bytes),
+        }
+    }
+
+    /// How often a peer has confirmed packets on its present connection, and the round trip to it.
+    pub fn confirmations(&self, peer: NodeId) -> Option<(u64, Duration)> {
+        self.pool.peer(peer).map(|peer| (peer.watch.answers(), peer.connection.rtt()))
+    }
+
     /// Sends a message on a stream of its own, at most [`StreamKind::frame_bytes_max`]. It arrives
     /// whole or not at all; it is dropped and counted where the peer is slow or out of reach.
     pub fn send_message(&self, peer: NodeId, kind: StreamKind, bytes: Bytes) {

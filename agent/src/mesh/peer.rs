@@ -274,7 +274,12 @@ impl Peer {
     }
 
     pub(super) fn status(&self) -> PeerStatus {
+        let stats = self.connection.stats();
         PeerStatus {
+            carried: [stats.frame_rx, stats.frame_tx]
+                .iter()
+                .map(|it| it.stream + it.datagram)
+                .sum(),
             peer: self.id,
             path: self.path(),
             remote: self.connection.remote_address(),

@@ -129,6 +129,8 @@ pub struct PeerStatus {
     pub clock_ahead_ms: Option<i64>,
     /// Whether this node dialled.
     pub dialled: bool,
+    /// How many frames of QUIC have carried data on the connection, in both directions.
+    pub carried: u64,
     /// Bytes of frames that wait to be sent.
     pub outbox_bytes: usize,
     /// For how long nothing large gets through although the peer answers; `None` if large data gets

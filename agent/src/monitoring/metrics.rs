@@ -217,6 +217,9 @@ pub const METRICS: &[Metric] = &[
         one(f.mesh.bytes_in)
     }),
     counter("peerage_mesh_sent_bytes_total", "Bytes sent to members.", |f| one(f.mesh.bytes_out)),
+    gauge("peerage_mesh_peers", None, "Members with which there is a connection now.", |f| {
+        one(f.peers)
+    }),
     counter("peerage_mesh_connections_total", "Connections made with members.", |f| {
         one(f.mesh.connections)
     }),

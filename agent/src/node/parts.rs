@@ -31,6 +31,8 @@ pub struct NodeParts {
     pub clock: Clock,
     /// How the host is looked at.
     pub look: Look,
+    /// With how many members this node keeps connections at most.
+    pub connections: usize,
     /// How its network is looked at.
     pub network: NetworkLook,
     /// The disk.

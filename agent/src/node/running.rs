@@ -31,6 +31,7 @@ impl Node {
             addresses: self.parts.addresses.clone(),
             clock: self.parts.clock,
             look: self.parts.look,
+            connections: self.parts.connections,
             network: self.parts.network,
             replica,
             disk: Arc::new(self.disk(datacenter)),

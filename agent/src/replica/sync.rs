@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use peerage_proto::codec::DecodeError;
 use peerage_proto::id::NodeId;
+use peerage_proto::overlay::Kept;
 use peerage_proto::replica::floor::LATEST_MAX;
 use peerage_proto::replica::sync::{
     FRAME_BYTES_MAX, Have, PARTS_MAX, PushFrame, Seen, SyncFrame, chunks, floor_parts, targets,
@@ -59,14 +60,21 @@ pub struct Pusher<B> {
     outbox: Arc<B>,
     others: Vec<NodeId>,
     views: watch::Receiver<Views>,
+    kept: watch::Receiver<Kept>,
     rng: StdRng,
 }
 
 impl<B: Outbox> Pusher<B> {
     /// A pusher of this node, to the members of a roster.
-    pub fn new(me: NodeId, outbox: Arc<B>, mut views: watch::Receiver<Views>, seed: u64) -> Self {
+    pub fn new(
+        me: NodeId,
+        outbox: Arc<B>,
+        mut views: watch::Receiver<Views>,
+        kept: watch::Receiver<Kept>,
+        seed: u64,
+    ) -> Self {
         let others = views.borrow_and_update().roster.others(me).collect();
-        Self { me, outbox, others, views, rng: StdRng::seed_from_u64(seed) }
+        Self { me, outbox, others, views, kept, rng: StdRng::seed_from_u64(seed) }
     }
 
     /// Queues changes for the members that this node is to send them to. `floor` is the id of the
@@ -85,7 +93,7 @@ impl<B: Outbox> Pusher<B> {
         // that it knows already, and a change that is passed on asks for no receipt.
         let (mut told, relay) = match receipt {
             true => (self.others.clone(), false),
-            false => targets(&self.others, &mut self.rng),
+            false => targets(&self.others, &self.kept.borrow(), &mut self.rng),
         };
         told.extend(gone);
         for changes in chunks(changes) {
@@ -631,7 +639,9 @@ mod tests {
         let change = write(&mut founder, "x/y", Edit { set, ..Edit::default() });
         let (_, views) = watch::channel(Views::of(&founder));
         let sent = Arc::new(Sent::default());
-        let mut pusher = Pusher::new(key(1).node_id(), sent.clone(), views, 1);
+        let members = (2..18).map(|n| key(n).node_id()).collect();
+        let (_, kept) = watch::channel(Kept { is_partial: true, members, ..Kept::default() });
+        let mut pusher = Pusher::new(key(1).node_id(), sent.clone(), views, kept, 1);
         let told = |sent: &Sent| std::mem::take(&mut *sent.0.lock().expect("no test panics"));
         pusher.push(std::slice::from_ref(&change), false, 0);
         assert!(told(&sent).len() < 79);

@@ -371,6 +371,7 @@ async fn assembled(name: &str, place: KeyPlace) -> (Assembled, LinksHandle, Stor
     let wishes = Wishes { configured, kept: None, bound };
     let links = LinksHandle::spawn(wishes, store.clone(), clock);
     let ground = Ground {
+        connections: peerage_proto::overlay::KEPT_MAX,
         key: Keypair::from_seed(rand::random()),
         name: OwnName::Given(name.parse().unwrap()),
         addresses: links.addresses(),

@@ -39,6 +39,8 @@ enum Cell {
     Direct(Option<f64>),
     /// Through this other node.
     Via(String),
+    /// It holds no connection with it, and has heard from others that it is alive.
+    Unmeasured,
     /// It does not.
     No,
     /// Nobody could ask.
@@ -51,6 +53,7 @@ impl Cell {
             (MemberState::Down, _) => Self::No,
             (_, Some(other)) => Self::Via(other.to_owned()),
             _ if to.path == "direct" => Self::Direct(to.rtt_ms),
+            (MemberState::Alive, _) => Self::Unmeasured,
             _ => Self::No,
         }
     }
@@ -194,6 +197,9 @@ fn matrix(view: &View, map: &Map<'_>) -> Markup {
                 li { i.r1 { "0.4" } (words.fast) } li { i.r2 { "2.1" } (words.slow) }
                 li { i.r3 { "7.5" } (words.slower) } li { i.via { "via" } (words.through) }
                 li { i.no { "×" } (words.unreached) } li { i.old { "?" } (words.unknown) }
+                @if map.cells.values().any(|cell| *cell == Cell::Unmeasured) {
+                    li { i { "–" } (view.words().state.unmeasured) }
+                }
             }
         }
     }
@@ -209,6 +215,7 @@ fn cell(map: &Map<'_>, from: &Member, to: &Member) -> Markup {
         Cell::Direct(Some(rtt)) => html! { td { (format!("{rtt:.1}")) } },
         Cell::Direct(None) => html! { td { "✓" } },
         Cell::Via(other) => html! { td.via title=(other) { "via" } },
+        Cell::Unmeasured => html! { td.soft { "–" } },
         Cell::No => html! { td.no { "×" } },
         Cell::Unknown => html! { td.old { "?" } },
     }

@@ -47,6 +47,7 @@ impl View {
             Some(other) => (words.via)(other),
             None if member.is_self => words.itself.to_owned(),
             None if member.path == "direct" => words.direct.to_owned(),
+            None if member.state == MemberState::Alive => words.unmeasured.to_owned(),
             None => String::new(),
         }
     }

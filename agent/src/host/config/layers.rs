@@ -45,6 +45,7 @@ pub(super) fn defaults() -> Layer {
         ("group", "peerage"),
         ("web", WebListen::DEFAULT),
         ("hands", HANDS),
+        ("connections", "48"),
     ];
     let mut values: Dict =
         texts.into_iter().map(|(key, text)| (key.to_owned(), Value::from(text))).collect();

@@ -20,6 +20,7 @@ use figment::value::Value;
 use peerage_proto::api::SOCKET_PATH_BYTES_MAX;
 use peerage_proto::guests::Engine;
 use peerage_proto::links::Link;
+use peerage_proto::overlay::{KEPT_MAX, KEPT_MIN};
 use peerage_proto::roster::{NameError, NodeName};
 use serde::Deserialize;
 use tower_http::csrf::CsrfLayer;
@@ -43,12 +44,13 @@ pub const SOCKET: &str = "/run/peerage/peerage.sock";
 const HANDS: &str = "/run/peerage-hands.sock";
 
 /// All keys, in the order in which they are shown.
-const KEYS: [&str; 22] = [
+const KEYS: [&str; 23] = [
     "data_dir",
     "socket",
     "listen",
     "advertise",
     "link",
+    "connections",
     "name",
     "join",
     "join_file",
@@ -107,6 +109,8 @@ pub struct Config {
     pub credentials: Option<PathBuf>,
     /// The socket on which the agent asks for what only root can do.
     pub hands: PathBuf,
+    /// With how many members this node keeps connections at most.
+    pub connections: usize,
     /// The sockets or folders of engines of guests; `None` for an engine that is off. The others are looked for.
     pub guests: BTreeMap<Engine, Option<PathBuf>>,
     /// Each key with its value and its layer, for people.
@@ -370,6 +374,8 @@ impl Config {
             mirror: raw.mirror.map(|folder| MirrorConfig { folder, secrets }),
             credentials: raw.credentials,
             hands: raw.hands,
+            connections: connections(&raw.connections)
+                .map_err(|message| wrong("connections", message))?,
             guests: guests::read(raw.guests).map_err(|message| wrong("guests", message))?,
             shown: shown(figment),
             strange: Vec::new(),
@@ -484,6 +490,14 @@ struct Raw {
     credentials: Option<PathBuf>,
     hands: PathBuf,
     guests: Option<Value>,
+    connections: Value,
+}
+
+/// Reads the number of kept connections, which the environment gives as a text.
+fn connections(value: &Value) -> Result<usize, String> {
+    let number = value.as_str().map_or(value.deserialize().ok(), |text| text.parse().ok());
+    let fits = |number: &usize| (KEPT_MIN..=KEPT_MAX).contains(number);
+    number.filter(fits).ok_or_else(|| format!("give a number from {KEPT_MIN} to {KEPT_MAX}"))
 }
 
 /// Whether a text is the origin of a page: a scheme, a host, and a port where it has one.

@@ -9,12 +9,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use peerage_proto::id::NodeId;
+pub use peerage_proto::overlay::CIRCLE_MAX;
+use peerage_proto::overlay::circle_bits;
 
-/// How large a circle may be.
-pub const CIRCLE_MAX: usize = 384;
-
-/// The pause between two exchanges that a node begins, as long as messages are short. Facts change
-/// every 15 s.
+/// The pause between two exchanges that a node begins while there are news, as long as messages are
+/// short.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
 /// Up to how many entries a message counts as short: about 2 KB.
@@ -35,10 +34,9 @@ pub fn pause(entries: usize) -> Duration {
 /// the number of bits was `now`. A number of members that goes up and down around a bound does not
 /// change the result each time.
 pub(super) fn shared_bits(members: usize, now: u32) -> u32 {
-    let wanted = |members: usize| members.div_ceil(CIRCLE_MAX).next_power_of_two().ilog2();
     // Ids are keys, so they spread evenly: a circle is as large as its share, give or take a few.
-    let grown = wanted(members);
-    let shrunk = wanted(members + members / 4);
+    let grown = circle_bits(members);
+    let shrunk = circle_bits(members + members / 4);
     if grown > now || shrunk < now { grown } else { now }
 }
 

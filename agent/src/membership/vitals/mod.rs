@@ -2,6 +2,9 @@
 //!
 //! [`Book`] decides what is said and believed. Whom this node speaks with and how often is decided by
 //! [`circle`]; who is alive is decided without any of this.
+//!
+//! After urgent news a node begins a few exchanges in quick succession, and then one every half
+//! minute (the idea of Trickle, RFC 6206). Load and use of memory travel with those.
 
 pub mod circle;
 pub mod host;
@@ -15,6 +18,7 @@ use peerage_proto::allowance::{Allowance, Bucket};
 use peerage_proto::codec::DecodeError;
 use peerage_proto::id::{DataCenterId, NodeId};
 use peerage_proto::identity::Keypair;
+use peerage_proto::overlay::Kept;
 use peerage_proto::vitals::{Book, Heard, KEPT, Unfit, Vitals};
 use rand::seq::IndexedRandom;
 use tokio::sync::{mpsc, watch};
@@ -23,8 +27,24 @@ use tokio::time::Instant;
 /// How many messages may wait for the task.
 pub const INBOX_LEN: usize = 128;
 
-/// A member counts as silent when nothing was heard of it for so many pauses between exchanges.
-const SILENT_PAUSES: u32 = 10;
+/// How many exchanges follow urgent news. The last one is with the next member on the ring, so that
+/// the news miss nobody.
+const LIVELY_TURNS: u32 = 5;
+
+/// The pause between two exchanges while there are no urgent news.
+const QUIET_PAUSE: Duration = Duration::from_secs(30);
+
+/// A new load or use of memory is told after this time for each member of the circle, and not
+/// sooner than it is sampled: so a node hears one such word in this time, however many members
+/// there are.
+const SAMPLE_PER_MEMBER: Duration = Duration::from_secs(2);
+
+/// Where a node does not keep all members, it tells urgent news at most once in this time for each member
+/// of the circle. Every write changes the digest of every node, and every node verifies every word.
+const URGENT_PER_MEMBER: Duration = Duration::from_millis(200);
+
+/// A member counts as silent when nothing was heard of it for so long.
+const SILENT_AFTER: Duration = Duration::from_secs(600);
 
 /// One of so many exchanges is with a silent member.
 const SILENT_TURN: u32 = 3;
@@ -32,9 +52,9 @@ const SILENT_TURN: u32 = 3;
 /// News are published after this part of a pause, together with the news that follow meanwhile.
 const NEWS_PER_PAUSE: u32 = 4;
 
-/// After so many exchanges a node that has nothing new says the same once more, so that all see that
-/// it still says so.
-const TURNS_PER_RENEWAL: u32 = 15;
+/// After this time a node that has nothing new says the same once more, so that all see that it still
+/// says so.
+const RENEWAL: Duration = Duration::from_secs(240);
 
 /// How many messages are taken in from one member: an exchange takes three, and most members begin one
 /// in a few seconds, each with another member.
@@ -99,18 +119,19 @@ pub struct VitalsHandle {
 
 impl VitalsHandle {
     /// Starts the task for the node with this key in its `boot`. What it says of itself begins as
-    /// `own`; `inbox` should hold [`INBOX_LEN`] messages.
+    /// `own`. It speaks with the kept ones of the other members; `inbox` should hold [`INBOX_LEN`] messages.
     pub fn spawn(
         key: Keypair,
         boot: u64,
         datacenter: DataCenterId,
         own: Vitals,
-        members: watch::Receiver<BTreeSet<NodeId>>,
+        (members, kept): (watch::Receiver<BTreeSet<NodeId>>, watch::Receiver<Kept>),
         inbox: mpsc::Receiver<Received>,
         messages: impl Messages,
     ) -> Self {
         let me = key.node_id();
         let book = Book::new(key, datacenter, boot, &own);
+        let said = (own.clone(), Instant::now());
         let (own, own_rx) = watch::channel(own);
         let (all_tx, all) = watch::channel(AllVitals::default());
         let (circle_tx, circle) = watch::channel(0);
@@ -129,6 +150,10 @@ impl VitalsHandle {
             shared_bits: 0,
             turns: 0,
             greeted: None,
+            kept,
+            said,
+            lively: 0,
+            spoken: Vec::new(),
         };
         task.learn_members();
         tokio::spawn(task.run(inbox, handles));
@@ -198,6 +223,13 @@ struct Task<M> {
     turns: u32,
     /// The silent member that was greeted last.
     greeted: Option<NodeId>,
+    kept: watch::Receiver<Kept>,
+    /// What this node said of itself last, and when.
+    said: (Vitals, Instant),
+    /// How many exchanges still follow in quick succession.
+    lively: u32,
+    /// The members with which the latest exchanges were begun.
+    spoken: Vec<NodeId>,
 }
 
 impl<M: Messages> Task<M> {
@@ -209,12 +241,13 @@ impl<M: Messages> Task<M> {
             tokio::select! {
                 _ = handles.recv() => return,
                 Ok(()) = self.members.changed() => self.learn_members(),
-                Ok(()) = self.own.changed() => {
-                    let own = self.own.borrow_and_update().clone();
-                    self.book.tell(&own);
-                }
+                Ok(()) = self.kept.changed() => self.lively = LIVELY_TURNS,
+                Ok(()) = self.own.changed() => self.say_what_is_urgent(),
                 Some(received) = inbox.recv() => {
                     if self.hear(received) {
+                        if self.book.take_urgent() {
+                            self.lively = LIVELY_TURNS;
+                        }
                         let soon = circle::pause(self.book.entries()) / NEWS_PER_PAUSE;
                         look.get_or_insert_with(|| Instant::now() + soon);
                     }
@@ -226,12 +259,17 @@ impl<M: Messages> Task<M> {
                 () = tokio::time::sleep_until(turn) => {
                     look = None;
                     self.publish();
-                    let pause = circle::pause(self.book.entries());
-                    self.speak(pause);
+                    self.speak();
+                    let lively = circle::pause(self.book.entries());
+                    let pause = if self.lively > 0 { lively } else { QUIET_PAUSE.max(3 * lively) };
                     // The pause is random, so that nodes that started together do not speak
                     // together.
                     turn = Instant::now() + pause.mul_f64(rand::random_range(0.75..1.25));
                 }
+            }
+            let pause = circle::pause(self.book.entries());
+            if self.lively > 0 && turn > Instant::now() + pause.mul_f64(1.25) {
+                turn = Instant::now() + pause.mul_f64(rand::random_range(0.1..0.5));
             }
         }
     }
@@ -253,6 +291,7 @@ impl<M: Messages> Task<M> {
             self.acquainted.entry(node).or_insert_with(|| Bucket::full(MESSAGES, now));
         }
         self.book.keep(&circle);
+        self.lively = LIVELY_TURNS;
         self.sizes.send_replace(circle.len());
         self.circle = circle.into_iter().collect();
     }
@@ -283,26 +322,69 @@ impl<M: Messages> Task<M> {
         }
     }
 
+    /// Signs what this node says of itself now.
+    fn say(&mut self) {
+        self.said = (self.own.borrow().clone(), Instant::now());
+        self.book.tell(&self.said.0);
+    }
+
+    /// Says what is urgent, unless this node has just spoken among many members.
+    fn say_what_is_urgent(&mut self) {
+        if self.own.borrow().is_urgent_after(&self.said.0) {
+            let members = if self.kept.borrow().is_partial { self.book.entries() - 1 } else { 0 };
+            if self.said.1.elapsed() >= URGENT_PER_MEMBER * members as u32 {
+                self.say();
+                self.lively = LIVELY_TURNS;
+            }
+        }
+    }
+
     /// Begins an exchange.
-    fn speak(&mut self, pause: Duration) {
+    fn speak(&mut self) {
+        self.say_what_is_urgent();
         self.turns = self.turns.wrapping_add(1);
-        if self.turns.is_multiple_of(TURNS_PER_RENEWAL) {
+        let (quiet_for, is_same) =
+            (self.said.1.elapsed(), self.own.borrow().facts() == self.said.0.facts());
+        let sample = SAMPLE_PER_MEMBER * self.book.entries() as u32;
+        if quiet_for >= if is_same { RENEWAL } else { sample.min(RENEWAL) } {
             self.book.renew();
+            self.say();
         }
-        if let Some(node) = self.next(pause)
-            && self.messages.has_time()
-        {
+        if !self.messages.has_time() {
+            return;
+        }
+        if let Some(node) = self.next() {
             self.messages.send_message(node, self.book.ask().into());
+            self.spoken.insert(0, node);
+            self.spoken.truncate(LIVELY_TURNS as usize - 1);
         }
+        self.lively = self.lively.saturating_sub(1);
+    }
+
+    /// The members of the circle with which this node may begin an exchange: the kept ones that are
+    /// alive, or else any.
+    fn partners(&self) -> Vec<NodeId> {
+        let kept = self.kept.borrow();
+        let inside = kept.alive.iter().filter(|node| self.circle.binary_search(node).is_ok());
+        let partners: Vec<NodeId> = inside.copied().collect();
+        let waits_for_kept = kept.is_partial && kept.alive.is_empty();
+        if partners.is_empty() && !waits_for_kept { self.circle.clone() } else { partners }
     }
 
     /// The member to exchange with next: at random one that was heard of lately, and every
     /// [`SILENT_TURN`] turns a silent one, in turn.
-    fn next(&mut self, pause: Duration) -> Option<NodeId> {
-        let silent_since = self.now().saturating_sub(pause * SILENT_PAUSES);
+    fn next(&mut self) -> Option<NodeId> {
+        let partners = self.partners();
+        let next = self.kept.borrow().next.filter(|next| partners.contains(next));
+        if self.lively == 1 && next.is_some() {
+            return next;
+        }
+        let silent_since = self.now().saturating_sub(SILENT_AFTER);
         let lately = |node: &NodeId| self.book.heard(node) > Some(silent_since);
-        let (fresh, silent): (Vec<NodeId>, Vec<NodeId>) =
-            self.circle.iter().partition(|n| lately(n));
+        let (mut fresh, silent): (Vec<NodeId>, Vec<NodeId>) =
+            partners.iter().partition(|n| lately(n));
+        let spoken = &self.spoken[..self.spoken.len().min(fresh.len().saturating_sub(1))];
+        fresh.retain(|node| !spoken.contains(node));
         if !fresh.is_empty() && (silent.is_empty() || !self.turns.is_multiple_of(SILENT_TURN)) {
             return fresh.choose(&mut rand::rng()).copied();
         }

@@ -49,10 +49,10 @@ fn start(net: &Arc<Net>, node: u32, boot: u64, members: &BTreeSet<NodeId>) -> No
     net.inboxes.lock().unwrap().insert(id, inbox_tx);
     let (members_tx, members) = watch::channel(members.clone());
     let own = Vitals { name: Some(id.short()), boot: Some(boot), ..Vitals::default() };
-    let net = net.clone();
+    let (net, (_, kept)) = (net.clone(), watch::channel(Kept::default()));
     let send = move |to: NodeId, bytes: Bytes| net.carry(id, to, bytes);
     let data_center = DataCenterId([1; 16]);
-    let vitals = VitalsHandle::spawn(key, boot, data_center, own, members, inbox, send);
+    let vitals = VitalsHandle::spawn(key, boot, data_center, own, (members, kept), inbox, send);
     Node { id, vitals, members: members_tx }
 }
 
@@ -107,11 +107,11 @@ async fn a_silent_nodes_vitals_grow_old_and_a_restarted_ones_are_new() {
     let members = (0..3).map(id).collect();
     drop(nodes.remove(0));
     net.inboxes.lock().unwrap().remove(&id(0));
-    tokio::time::sleep(Duration::from_secs(60)).await;
+    tokio::time::sleep(Duration::from_secs(600)).await;
     // The last sign of life may have come through the third node, a few exchanges later.
     let age = nodes[0].vitals.all().borrow()[&id(0)].age();
-    assert!(age > Duration::from_secs(40), "{age:?}");
-    assert!(nodes[0].vitals.all().borrow()[&id(2)].age() < Duration::from_secs(10));
+    assert!(age > Duration::from_secs(540), "{age:?}");
+    assert!(nodes[0].vitals.all().borrow()[&id(2)].age() < RENEWAL + 3 * QUIET_PAUSE);
     let again = start(&net, 0, 2, &members);
     until(&nodes[0], id(0), |vital| vital.vitals.boot == Some(2)).await;
     drop(again);
@@ -126,7 +126,8 @@ async fn a_partition_longer_than_all_memory_heals_by_itself() {
     assert!(!nodes[0].vitals.all().borrow().contains_key(&id(2)));
     net.cut.lock().unwrap().clear();
     nodes[0].vitals.tell(|own| own.digest = Some(vec![1]));
-    until(&nodes[3], id(0), |vital| vital.vitals.digest == Some(vec![1])).await;
+    let told = |vital: &Vital| vital.vitals.digest == Some(vec![1]);
+    within(&nodes[3], id(0), 2 * QUIET_PAUSE, told).await;
     all_know_all(&nodes).await;
 }
 
@@ -194,7 +195,8 @@ async fn of_1500_members_each_exchanges_vitals_with_its_circle_and_nothing_dies(
     for node in &live {
         let circle = of_circle(node);
         for other in live.iter().filter(|other| circle.contains(&other.id)) {
-            within(node, other.id, Duration::from_secs(600), |v| v.vitals.load1 == Some(9.5)).await;
+            within(node, other.id, Duration::from_secs(6_000), |v| v.vitals.load1 == Some(9.5))
+                .await;
         }
         assert!(node.vitals.all().borrow().keys().all(|known| circle.contains(known)));
     }
@@ -239,8 +241,7 @@ async fn a_node_answers_those_whose_circle_is_wider_than_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_bytes_of_an_idle_node_do_not_grow_with_the_number_of_nodes() {
-    let mut per_node = Vec::new();
+async fn an_idle_node_among_hundreds_sends_few_bytes() {
     for of in [96, 192] {
         let net = Arc::new(Net::default());
         let members = (0..of).map(numbered).collect();
@@ -249,13 +250,12 @@ async fn the_bytes_of_an_idle_node_do_not_grow_with_the_number_of_nodes() {
         for node in &nodes {
             assert_eq!(node.vitals.all().borrow().len(), nodes.len() - 1);
         }
+        tokio::time::sleep(QUIET_PAUSE).await;
         let before = net.bytes.load(Ordering::Relaxed);
         tokio::time::sleep(Duration::from_secs(60)).await;
         let bytes = (net.bytes.load(Ordering::Relaxed) - before) as f64 / f64::from(of) / 60.0;
-        assert!(bytes < 9_000.0, "{of} nodes: {bytes} bytes per node and second");
-        per_node.push(bytes);
+        assert!(bytes < 900.0, "{of} nodes: {bytes} bytes per node and second");
     }
-    assert!(per_node[1] < per_node[0] * 1.25, "{per_node:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -266,8 +266,20 @@ async fn an_idle_fleet_says_little() {
     net.messages.store(0, Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(60)).await;
     let messages = net.messages.load(Ordering::Relaxed) as f64 / 32.0 / 60.0;
-    // A node begins an exchange in two seconds: a question, an answer, and often what was asked for.
-    assert!((0.9..1.6).contains(&messages), "{messages}");
+    // A node begins an exchange in half a minute: a question and an answer.
+    assert!((0.04..0.1).contains(&messages), "{messages}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_load_is_told_without_hurry_and_a_new_name_at_once() {
+    let (_net, nodes) = fleet(5);
+    nodes[0].vitals.tell(|own| own.load1 = Some(1.0));
+    tokio::time::sleep(2 * QUIET_PAUSE).await;
+    nodes[0].vitals.tell(|own| own.load1 = Some(2.0));
+    within(&nodes[1], id(0), 6 * QUIET_PAUSE, |vital| vital.vitals.load1 == Some(2.0)).await;
+    nodes[0].vitals.tell(|own| own.name = Some("new".into()));
+    let is_new = |vital: &Vital| vital.vitals.name.as_deref() == Some("new");
+    within(&nodes[1], id(0), Duration::from_secs(10), is_new).await;
 }
 
 fn key(n: u32) -> Keypair {

@@ -10,6 +10,7 @@ texts! {
         removed: "removed", "已移除";
         itself: "this node", "本節點";
         direct: "direct", "直接";
+        unmeasured: "not measured", "未測量";
         via(&str): |node| format!("via {node}"), |node| format!("經由 {node}");
         roll(usize, usize):
             |alive, all| format!("{alive} of {all} nodes are alive"),
