@@ -40,14 +40,24 @@ pub fn written_bytes(pid: u32) -> f64 {
 /// What the network of a process has carried, in and out, with all headers. The loopback does not
 /// count.
 pub fn network_bytes(pid: u32) -> f64 {
+    carried(pid, 0)
+}
+
+/// The same in packets.
+pub fn network_packets(pid: u32) -> f64 {
+    carried(pid, 1)
+}
+
+fn carried(pid: u32, figure: usize) -> f64 {
     let text = fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
     let cards = text.lines().filter_map(|line| line.split_once(':'));
     let cards = cards.filter(|(card, _)| card.trim() != "lo");
     // A line has eight figures of what came in, then those of what went out. The first figure of
-    // each counts bytes.
+    // each counts bytes, and the second packets.
     let bytes = cards.flat_map(|(_, figures)| {
         let figures: Vec<_> = figures.split_whitespace().collect();
-        [0, 8].map(|at| figures.get(at).and_then(|f| f.parse::<f64>().ok()).unwrap_or(f64::NAN))
+        [figure, 8 + figure]
+            .map(|at| figures.get(at).and_then(|f| f.parse::<f64>().ok()).unwrap_or(f64::NAN))
     });
     bytes.sum()
 }

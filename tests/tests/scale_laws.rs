@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use peerage_tests::sim::crowd::Crowd;
 use peerage_tests::sim::spread::spread;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -23,8 +25,8 @@ fn idle_datagrams_per_second(nodes: usize) -> f64 {
 fn an_idle_nodes_datagrams_do_not_grow_with_the_number_of_nodes() {
     let few = idle_datagrams_per_second(10);
     let many = idle_datagrams_per_second(150);
-    // Two probes and two answers in each period of 0.6 s, by chance and along the ring.
-    assert!((6.0..7.0).contains(&few), "{few}");
+    // A beat every 0.7 s, and a visit every 6 s.
+    assert!((1.5..1.7).contains(&few), "{few}");
     assert!((many / few - 1.0).abs() < 0.05, "{few} and {many}");
 }
 
@@ -44,7 +46,45 @@ fn a_death_among_150_is_known_to_all_within_seconds() {
     crowd.pass(Duration::from_secs(20));
     crowd.kill(17);
     let took = crowd.until_all_see(148, MINUTE).expect("all know");
-    assert!(took < Duration::from_secs(6), "{took:?}");
+    assert!(took < Duration::from_secs(2), "{took:?}");
+    assert_eq!(crowd.false_downs(), 0);
+}
+
+#[test]
+fn three_tenths_of_300_die_at_once_and_the_rest_know_it_and_each_other() {
+    for seed in 0..3 {
+        let mut crowd = Crowd::new(300, 0.01, seed);
+        crowd.until_all_see(299, MINUTE).expect("all see all");
+        crowd.pass(Duration::from_secs(20));
+        let dead = rand::seq::index::sample(&mut StdRng::seed_from_u64(seed), 300, 90);
+        dead.into_iter().for_each(|node| crowd.kill(node));
+        crowd.until_all_see(209, Duration::from_secs(10)).expect("all know");
+        crowd.pass(Duration::from_secs(20));
+        assert!(crowd.false_downs() == 0 && crowd.kept_max() <= 16, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_partition_of_200_heals_wherever_it_runs() {
+    let cuts: [fn(usize) -> bool; 4] =
+        [|node| node < 100, |node| node % 2 == 0, |node| node % 10 == 0, |node| node == 7];
+    for (seed, is_apart) in cuts.into_iter().enumerate() {
+        let mut crowd = Crowd::new(200, 0.01, seed as u64);
+        crowd.until_all_see(199, MINUTE).expect("all see all");
+        crowd.pass(Duration::from_secs(20));
+        crowd.partition(is_apart);
+        crowd.pass(2 * MINUTE);
+        assert_eq!(crowd.false_downs(), 0, "cut {seed}");
+        crowd.partition(|_| false);
+        crowd.until_all_see(199, Duration::from_secs(15)).expect("it heals");
+    }
+}
+
+#[test]
+fn a_quarter_of_all_datagrams_lost_condemns_none_of_100() {
+    let mut crowd = Crowd::new(100, 0.25, 9);
+    crowd.until_all_see(99, MINUTE).expect("all see all");
+    crowd.pass(2 * MINUTE);
     assert_eq!(crowd.false_downs(), 0);
 }
 
@@ -53,7 +93,7 @@ fn a_push_reaches_nearly_all_of_300_with_loss_and_comparing_reaches_the_rest() {
     for seed in 0..5 {
         let spread = spread(300, 0.05, seed);
         assert!(spread.pushed_to >= 295, "{spread:?}");
-        assert!(spread.frames <= 300 * 8, "{spread:?}");
+        assert!(spread.frames <= 300 * 5, "{spread:?}");
         assert!(spread.all_within < Duration::from_secs(20), "{spread:?}");
     }
 }

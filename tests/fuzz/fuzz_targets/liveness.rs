@@ -7,7 +7,8 @@
 use libfuzzer_sys::fuzz_target;
 use peerage_fuzz::{now, pieces, sow};
 use peerage_proto::id::NodeId;
-use peerage_proto::liveness::{Liveness, Outputs, can_wait};
+use peerage_proto::liveness::{Liveness, Outputs};
+use peerage_proto::overlay::KEPT_MAX;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -18,9 +19,9 @@ fn node(n: u8) -> NodeId {
 }
 
 fn core(n: u8) -> (Liveness, Outputs) {
-    let mut core = Liveness::new(node(n), 1, StdRng::seed_from_u64(n.into()));
+    let mut core = Liveness::new(node(n), 1, KEPT_MAX, StdRng::seed_from_u64(n.into()));
     let others = (0..MEMBERS).map(node).filter(|other| *other != node(n)).collect();
-    let outputs = core.members(now(0), &others);
+    let outputs = core.members(now(0), others);
     (core, outputs)
 }
 
@@ -45,7 +46,6 @@ fuzz_target!(
         for (at, piece) in pieces(data).enumerate() {
             let Some((from, datagram)) = piece.split_first() else { continue };
             let now = now(at as u64 * 300);
-            let _ = can_wait(datagram);
             let _ = core.heard(now, node(*from), datagram);
             let _ = core.expired(now);
         }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use peerage_proto::id::NodeId;
 use peerage_proto::liveness::{Liveness, LivenessEvent, Outputs, State};
+use peerage_proto::overlay::{KEPT_MAX, Ring};
 use peerage_proto::time::Now;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -16,13 +17,29 @@ use rand::{RngExt, SeedableRng};
 /// How long a datagram takes, at least and at most.
 const LATENCY: std::ops::Range<Duration> = Duration::from_micros(200)..Duration::from_millis(1);
 
+/// The round trip that the transport measures.
+const RTT: Duration = Duration::from_millis(1);
+
+/// How long the first datagram between two nodes waits for their handshake.
+const HANDSHAKE: Duration = Duration::from_millis(5);
+
 /// After a cold start agents are up within this time of each other.
 const STARTS_WITHIN: Duration = Duration::from_secs(1);
 
 enum Event {
     Start(usize),
     Alarm(usize),
-    Arrival { to: usize, from: NodeId, datagram: Vec<u8> },
+    Arrival {
+        to: usize,
+        from: usize,
+        datagram: Vec<u8>,
+        is_beat: bool,
+    },
+    /// The transport confirms a beat.
+    Confirmation {
+        to: usize,
+        from: usize,
+    },
 }
 
 struct Node {
@@ -33,6 +50,10 @@ struct Node {
     alarm: Option<Duration>,
     /// How many others it believes to be alive.
     alive: usize,
+    /// The nodes with which it has had a connection.
+    connected: BTreeSet<usize>,
+    /// On which side of a partition it is.
+    side: bool,
 }
 
 /// What all nodes together have sent so far.
@@ -47,7 +68,7 @@ pub struct Sent {
 /// The nodes and their network.
 pub struct Crowd {
     nodes: Vec<Node>,
-    index: BTreeMap<NodeId, usize>,
+    ring: Ring,
     /// By time, then by the order in which they came about.
     queue: BTreeMap<(Duration, u64), Event>,
     next_seq: u64,
@@ -67,14 +88,16 @@ impl Crowd {
         let ids: BTreeSet<NodeId> = (0..nodes).map(|_| NodeId(rng.random())).collect();
         let node = |id: &NodeId| Node {
             id: *id,
-            core: Liveness::new(*id, 1, StdRng::seed_from_u64(rng.random())),
+            core: Liveness::new(*id, 1, KEPT_MAX, StdRng::seed_from_u64(rng.random())),
             up: false,
             alarm: None,
             alive: 0,
+            connected: BTreeSet::new(),
+            side: false,
         };
         let nodes: Vec<Node> = ids.iter().map(node).collect();
         let mut crowd = Self {
-            index: ids.iter().enumerate().map(|(at, id)| (*id, at)).collect(),
+            ring: ids.iter().copied().collect(),
             queue: BTreeMap::new(),
             next_seq: 0,
             now: Duration::ZERO,
@@ -133,6 +156,16 @@ impl Crowd {
         Some(self.now - started)
     }
 
+    /// How many members the node keeps that keeps most.
+    pub fn kept_max(&self) -> usize {
+        self.nodes.iter().map(|node| node.core.kept().members.len()).max().unwrap_or(0)
+    }
+
+    /// Parts the nodes that `is_apart` names from the others. A partition of no nodes heals.
+    pub fn partition(&mut self, mut is_apart: impl FnMut(usize) -> bool) {
+        self.nodes.iter_mut().enumerate().for_each(|(at, node)| node.side = is_apart(at));
+    }
+
     /// Kills a node, which says no goodbye.
     pub fn kill(&mut self, at: usize) {
         self.nodes[at].up = false;
@@ -145,8 +178,7 @@ impl Crowd {
         match event {
             Event::Start(at) => {
                 self.nodes[at].up = true;
-                let members = self.index.keys().copied().collect();
-                let outputs = self.nodes[at].core.members(now, &members);
+                let outputs = self.nodes[at].core.members(now, self.ring.clone());
                 self.carry_out(at, outputs);
             }
             Event::Alarm(at) => {
@@ -158,32 +190,62 @@ impl Crowd {
                     self.carry_out(at, outputs);
                 }
             }
-            Event::Arrival { to, from, datagram } => {
-                if self.nodes[to].up
-                    && let Ok(outputs) = self.nodes[to].core.heard(now, from, &datagram)
-                {
+            Event::Arrival { to, from, datagram, is_beat } if self.nodes[to].up => {
+                self.connect(to, from);
+                self.connect(from, to);
+                if is_beat {
+                    self.transmit(to, from, Event::Confirmation { to: from, from: to });
+                }
+                let from = self.nodes[from].id;
+                if let Ok(outputs) = self.nodes[to].core.heard(now, from, &datagram) {
                     self.carry_out(to, outputs);
                 }
             }
+            Event::Confirmation { to, from } if self.nodes[to].up => {
+                let from = self.nodes[from].id;
+                let outputs = self.nodes[to].core.confirmed(now, from, RTT);
+                self.carry_out(to, outputs);
+            }
+            Event::Arrival { .. } | Event::Confirmation { .. } => {}
         }
+    }
+
+    fn connect(&mut self, at: usize, with: usize) {
+        if self.nodes[at].up && self.nodes[at].connected.insert(with) {
+            let (now, other) = (Now { mono: self.now, wall_ms: 0 }, self.nodes[with].id);
+            let outputs = self.nodes[at].core.met(now, other, RTT);
+            self.carry_out(at, outputs);
+        }
+    }
+
+    fn transmit(&mut self, from: usize, to: usize, event: Event) {
+        if self.nodes[from].side == self.nodes[to].side && !self.rng.random_bool(self.loss) {
+            let wait =
+                if self.nodes[from].connected.contains(&to) { Duration::ZERO } else { HANDSHAKE };
+            let arrives = self.now + wait + self.rng.random_range(LATENCY);
+            self.enqueue(arrives, event);
+        }
+    }
+
+    fn seat(&self, node: &NodeId) -> usize {
+        self.ring.seat(node).expect("a node speaks only of members")
     }
 
     fn carry_out(&mut self, at: usize, outputs: Outputs) {
         for LivenessEvent { node, from, to, .. } in outputs.notify {
-            let counts = |state| usize::from(matches!(state, State::Alive | State::Suspect));
+            let counts = |state: State| usize::from(state.is_active());
             self.nodes[at].alive = self.nodes[at].alive + counts(to) - counts(from);
-            let is_up = self.nodes[self.index[&node]].up;
-            self.false_downs += u64::from(to == State::Down && is_up);
+            if to == State::Down {
+                let other = &self.nodes[self.seat(&node)];
+                self.false_downs += u64::from(other.up && other.side == self.nodes[at].side);
+            }
         }
-        let from = self.nodes[at].id;
-        for (to, datagram) in outputs.send {
+        let plain = outputs.send.into_iter().map(|sent| (sent, false));
+        for ((to, datagram), is_beat) in plain.chain(outputs.beat.map(|sent| (sent, true))) {
             self.sent.datagrams += 1;
             self.sent.bytes += datagram.len() as u64;
-            let to = self.index[&to];
-            if !self.rng.random_bool(self.loss) {
-                let arrives = self.now + self.rng.random_range(LATENCY);
-                self.enqueue(arrives, Event::Arrival { to, from, datagram });
-            }
+            let to = self.seat(&to);
+            self.transmit(at, to, Event::Arrival { to, from: at, datagram, is_beat });
         }
         let node = &mut self.nodes[at];
         let next = node.core.next_deadline().map(|deadline| deadline.max(self.now));

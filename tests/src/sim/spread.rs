@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use peerage_proto::id::{DataCenterId, NodeId};
 use peerage_proto::identity::Keypair;
+use peerage_proto::overlay::{KEPT_MAX, Kept, Overlay, Presence, Ring};
 use peerage_proto::replica::sync::{PushFrame, chunks, targets, verified};
 use peerage_proto::replica::{Actor, Edit, Limits, Replica, SignedChange};
 use peerage_proto::time::Now;
@@ -35,12 +36,20 @@ pub struct Spread {
     pub all_within: Duration,
 }
 
+/// Whom a node keeps while all members are alive.
+pub fn kept_at_rest(me: NodeId, ring: &Ring) -> Kept {
+    let mut overlay = Overlay::new(me, KEPT_MAX);
+    overlay.members(ring.clone(), |_| Presence::Alive);
+    overlay.kept().clone()
+}
+
 /// Writes once on one of `nodes` nodes. The network loses the share `loss` of the frames.
 pub fn spread(nodes: usize, loss: f64, seed: u64) -> Spread {
     let mut rng = StdRng::seed_from_u64(seed);
     let keys: Vec<Keypair> = (0..nodes).map(|_| Keypair::from_seed(rng.random())).collect();
     let ids: Vec<NodeId> = keys.iter().map(Keypair::node_id).collect();
     let index: BTreeMap<NodeId, usize> = ids.iter().enumerate().map(|(at, id)| (*id, at)).collect();
+    let ring: Ring = ids.iter().copied().collect();
     let replica = |key| Replica::new(DataCenterId([1; 16]), key, Limits::default());
     let mut replicas: Vec<Replica> = keys.into_iter().map(replica).collect();
 
@@ -57,8 +66,11 @@ pub fn spread(nodes: usize, loss: f64, seed: u64) -> Spread {
     let mut queue: BTreeMap<(Duration, u64), (usize, Vec<u8>)> = BTreeMap::new();
     let mut send =
         |from: usize, now: Duration, changes: &[SignedChange], queue: &mut BTreeMap<_, _>| {
+            if changes.is_empty() {
+                return;
+            }
             let others: Vec<NodeId> = ids.iter().filter(|id| **id != ids[from]).copied().collect();
-            let (told, relay) = targets(&others, &mut rng);
+            let (told, relay) = targets(&others, &kept_at_rest(ids[from], &ring), &mut rng);
             for changes in chunks(changes) {
                 let frame =
                     PushFrame::Changes { changes, relay, receipt: false, floor: 0 }.encode();

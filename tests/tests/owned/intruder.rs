@@ -11,6 +11,7 @@ use peerage_proto::id::{InviteId, NodeId};
 use peerage_proto::identity::Keypair;
 use peerage_proto::invitation::{Invitation, Terms};
 use peerage_proto::liveness::{Liveness, Outputs};
+use peerage_proto::overlay::{KEPT_MAX, Ring};
 use peerage_proto::replica::floor::{Agreed, Closing, Cut};
 use peerage_proto::replica::sync::{
     CutQuestion, FRAME_BYTES_MAX, Have, PushFrame, Seen, SyncFrame, chunks,
@@ -158,7 +159,7 @@ pub(crate) struct Intruder {
 impl Intruder {
     pub(crate) fn new(hostile: Hostile, seed: u64) -> Self {
         let key = hostile.key().clone();
-        let detector = Liveness::new(key.node_id(), 1 << 20, StdRng::seed_from_u64(seed));
+        let detector = Liveness::new(key.node_id(), 1 << 20, KEPT_MAX, StdRng::seed_from_u64(seed));
         Self {
             dice: Dice::new(seed),
             replica: Replica::new(hostile.datacenter(), key, Limits::default()),
@@ -626,9 +627,9 @@ impl Intruder {
         let codes = [CloseCode::Dropped, CloseCode::Duplicate, CloseCode::Replaced];
         let code = *self.dice.pick(&codes).expect("there are codes");
         let mut detector =
-            Liveness::new(self.me(), 1 << 21, StdRng::seed_from_u64(self.dice.draw()));
-        let others: BTreeSet<_> = self.hostile.others().iter().copied().collect();
-        self.send(detector.members(now(), &others));
+            Liveness::new(self.me(), 1 << 21, KEPT_MAX, StdRng::seed_from_u64(self.dice.draw()));
+        let others: Ring = self.hostile.others().iter().copied().collect();
+        self.send(detector.members(now(), others));
         for datagram in self.hostile.heard() {
             if let Ok(outputs) = detector.heard(now(), datagram.from, &datagram.bytes) {
                 self.send(outputs);
@@ -640,8 +641,8 @@ impl Intruder {
 
     /// Waits for answers with a clock that runs ahead, and tells all what it finds.
     fn call_others_dead(&mut self) {
-        let others: BTreeSet<_> = self.hostile.others().iter().copied().collect();
-        self.send_at(|detector, now| detector.members(now, &others));
+        let others: Ring = self.hostile.others().iter().copied().collect();
+        self.send_at(|detector, now| detector.members(now, others));
         for datagram in self.hostile.heard() {
             self.send_at(|detector, now| {
                 let heard = detector.heard(now, datagram.from, &datagram.bytes);

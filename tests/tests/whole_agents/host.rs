@@ -157,6 +157,8 @@ pub(crate) struct Host {
     pub(crate) disk: SimulatedDisk,
     key: Keypair,
     seed: u64,
+    /// With how many members its agent keeps connections at most.
+    connections: usize,
     skew_ms: Mutex<i64>,
     backups: PathBuf,
     air: Arc<Air>,
@@ -171,6 +173,7 @@ impl Host {
         flaw: Option<Flaw>,
         air: Arc<Air>,
         backups: PathBuf,
+        connections: usize,
     ) -> Arc<Self> {
         let mut dice = Dice::new(seed);
         let mut secret = [0; 32];
@@ -180,6 +183,7 @@ impl Host {
             disk: SimulatedDisk::new(flaw),
             key: Keypair::from_seed(secret),
             seed: dice.draw(),
+            connections,
             skew_ms: Mutex::new(skew_ms),
             backups,
             air,
@@ -277,6 +281,7 @@ impl Host {
             addresses: links.addresses(),
             clock,
             look: Sample::default,
+            connections: self.connections,
             network: Network::default,
             underlay,
             bind,

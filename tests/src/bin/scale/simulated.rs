@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use peerage_tests::figures::{growth, quantile};
-use peerage_tests::process::cpu_seconds;
+use peerage_tests::process::{cpu_seconds, rss_bytes};
 use peerage_tests::sim::crowd::Crowd;
 use peerage_tests::sim::spread::spread;
 use peerage_tests::table::Table;
@@ -22,6 +22,9 @@ const SETTLE: Duration = Duration::from_secs(60);
 
 /// For how long an idle Data Center is looked at.
 const WINDOW: Duration = Duration::from_secs(20);
+
+/// Up to how many nodes exchange vitals. Beyond, there are only more circles of the same size.
+const VITALS_MAX: usize = 1_000;
 
 /// How many nodes are killed, one after the other, and how many writes are made.
 const KILLED: usize = 5;
@@ -54,7 +57,9 @@ pub(crate) fn measure(sizes: &[usize]) -> String {
         };
         liveness(size, &mut cell);
         writes(size, &mut cell);
-        vitals::measure(size, &mut cell);
+        if size <= VITALS_MAX {
+            vitals::measure(size, &mut cell);
+        }
     }
     let exponents = costs.0.iter().filter_map(|(row, measured)| {
         let exponent = growth(measured)?;
@@ -66,6 +71,7 @@ pub(crate) fn measure(sizes: &[usize]) -> String {
 type Cell<'a> = dyn FnMut(&str, String, Option<f64>) + 'a;
 
 fn liveness(size: usize, cell: &mut Cell<'_>) {
+    let memory_before = rss_bytes(std::process::id());
     let mut crowd = Crowd::new(size, LOSS, 1);
     let used = || cpu_seconds(std::process::id());
     let before = used();
@@ -75,6 +81,10 @@ fn liveness(size: usize, cell: &mut Cell<'_>) {
     }
     let cpu = (used() - before) * 1e3 / size as f64;
     cell("cold start: CPU of the detector, ms per node", format!("{cpu:.2}"), Some(cpu));
+    let memory = (rss_bytes(std::process::id()) - memory_before).max(0.0) / 1e3 / size as f64;
+    cell("memory of the detector, kB per node", format!("{memory:.0}"), None);
+    let kept = crowd.kept_max() as f64;
+    cell("kept connections, most", format!("{kept}"), Some(kept));
     crowd.pass(SETTLE);
     let (before, used_before) = (crowd.sent(), used());
     crowd.pass(WINDOW);

@@ -8,17 +8,19 @@ use std::time::Duration;
 use peerage::membership::vitals::{INBOX_LEN, Received, VitalsHandle};
 use peerage_proto::id::{DataCenterId, NodeId};
 use peerage_proto::identity::Keypair;
+use peerage_proto::overlay::Ring;
 use peerage_proto::vitals::Vitals;
 use peerage_tests::process::cpu_seconds;
+use peerage_tests::sim::spread::kept_at_rest;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::{mpsc, watch};
 
 /// How long the first exchanges take, until every node knows all of its circle and more.
-const SETTLE: Duration = Duration::from_secs(120);
+const SETTLE: Duration = Duration::from_secs(240);
 
 /// For how long idle nodes are looked at.
-const WINDOW: Duration = Duration::from_secs(60);
+const WINDOW: Duration = Duration::from_secs(300);
 
 /// How long it may take until all of a circle know a new fact.
 const GIVE_UP: Duration = Duration::from_secs(600);
@@ -58,7 +60,9 @@ async fn run(size: usize, cell: &mut dyn FnMut(&str, String, Option<f64>)) {
     let members: BTreeSet<NodeId> = keys.iter().map(Keypair::node_id).collect();
     let net = Arc::new(Net::default());
     let (_keep, roster) = watch::channel(members.clone());
+    let ring: Ring = members.iter().copied().collect();
     let start = |key: &Keypair| {
+        let (_, kept) = watch::channel(kept_at_rest(key.node_id(), &ring));
         let (inbox_tx, inbox) = mpsc::channel(INBOX_LEN);
         let me = key.node_id();
         net.inboxes.lock().expect("nobody panics with it").insert(me, inbox_tx);
@@ -72,8 +76,15 @@ async fn run(size: usize, cell: &mut dyn FnMut(&str, String, Option<f64>)) {
         };
         let (net, key) = (net.clone(), key.clone());
         let send = move |to: NodeId, bytes: bytes::Bytes| net.carry(me, to, bytes);
-        let vitals =
-            VitalsHandle::spawn(key, 1, DataCenterId([1; 16]), own, roster.clone(), inbox, send);
+        let vitals = VitalsHandle::spawn(
+            key,
+            1,
+            DataCenterId([1; 16]),
+            own,
+            (roster.clone(), kept),
+            inbox,
+            send,
+        );
         (me, vitals)
     };
     let nodes: Vec<(NodeId, VitalsHandle)> = keys.iter().map(start).collect();
@@ -98,9 +109,9 @@ async fn run(size: usize, cell: &mut dyn FnMut(&str, String, Option<f64>)) {
 
     let (teller, vitals) = &nodes[0];
     let told = tokio::time::Instant::now();
-    vitals.tell(|own| own.load1 = Some(7.7));
+    vitals.tell(|own| own.cpus = Some(77));
     let knows = |all: &peerage::membership::vitals::AllVitals| {
-        all.get(teller).is_some_and(|vital| vital.vitals.load1 == Some(7.7))
+        all.get(teller).is_some_and(|vital| vital.vitals.cpus == Some(77))
     };
     let mut knowing = 0;
     while knowing < circle && told.elapsed() < GIVE_UP {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage::api::Answer;
+use peerage_proto::overlay::{KEPT_MAX, KEPT_MIN};
 use peerage_tests::sim::dice::Dice;
 use peerage_tests::sim::log::EventLog;
 use peerage_tests::sim::promise::{Broken, Promise, hold};
@@ -141,11 +142,13 @@ impl World<'_> {
             .udp_capacity(4096)
             .build();
         let skew_ms = *dice.pick(&SKEWS_MS).expect("there are three");
+        // In every second world, six members and more keep only some of each other.
+        let connections = if seed % 2 == 1 { KEPT_MIN } else { KEPT_MAX };
         let hosts: Vec<_> = (0..=members)
             .map(|number| {
                 let skew_ms = skew(&mut dice, skew_ms);
                 let backups = backups.join(number.to_string());
-                Host::new(number, dice.draw(), skew_ms, flaw, air.clone(), backups)
+                Host::new(number, dice.draw(), skew_ms, flaw, air.clone(), backups, connections)
             })
             .collect();
         for host in &hosts {

@@ -1,0 +1,63 @@
+//! Agents that keep connections with only some of each other, as they do among many members.
+
+use peerage_tests::patience::{LATER, SOON, until};
+use peerage_tests::{Agent, Fleet};
+use serde_json::{Value, json};
+
+const NODES: usize = 14;
+
+/// A fleet after a cold start, in which each agent keeps four members at most.
+fn sparse() -> Fleet {
+    let agent = |n| Agent::named(&format!("pve-{n}")).config("connections = 4");
+    let mut fleet = Fleet::found_of((1..=NODES).map(agent).collect());
+    fleet.converged();
+    fleet.kill(&Vec::from_iter(0..NODES));
+    (0..NODES).for_each(|at| fleet[at].spawn());
+    (0..NODES).for_each(|at| fleet[at].ready());
+    fleet.all_see_all();
+    fleet
+}
+
+fn unconnected(agent: &Agent) -> Vec<Value> {
+    agent.members().into_iter().filter(|member| member["path"] == "-").collect()
+}
+
+#[test]
+fn writes_vitals_deaths_and_goodbyes_reach_members_without_a_connection() {
+    let mut fleet = sparse();
+    let missing: usize = fleet.iter().map(|agent| unconnected(agent).len()).sum();
+    assert!(missing > NODES * (NODES - 1) / 4, "only {missing} connections are spared");
+
+    fleet[3].set("notes/a", json!({"n": 1}));
+    fleet.all_read("notes/a", &json!({"n": 1}));
+    for agent in fleet.iter() {
+        let all_told = |members: &Vec<Value>| members.iter().all(|it| it["cpus"].is_number());
+        until("it has the vitals of all", LATER, || agent.members(), all_told);
+    }
+
+    fleet.kill(&[NODES - 1]);
+    drop(fleet.take(NODES - 1));
+    fleet.all_see("pve-14", &["down"], LATER);
+    assert!(fleet.take(NODES - 2).stop().success());
+    fleet.all_see("pve-13", &["down"], SOON);
+    for agent in fleet.iter() {
+        assert!(agent.log().contains("pve-13 stopped: said goodbye"), "{}", agent.log());
+        assert_eq!(agent.status()["members"]["down"], 2);
+    }
+}
+
+#[test]
+fn a_member_without_a_connection_is_not_measured_until_it_is_asked_for() {
+    let fleet = sparse();
+    let agent = fleet.iter().max_by_key(|agent| unconnected(agent).len()).unwrap();
+    let member = unconnected(agent).remove(0);
+    assert_eq!((&member["state"], &member["rtt_ms"]), (&json!("alive"), &Value::Null));
+    assert!(agent.cli(&["members"]).exits(0).stdout.contains("not measured"));
+
+    let name = member["name"].as_str().unwrap();
+    let links = agent.cli(&["--json", "links", name]).exits(0).json();
+    assert!(links["path"] == "direct" && links["rtt_ms"].is_number(), "{links}");
+
+    let set = agent.cli(&["settings", "set", "notes/b", "n=two", "--wait", "all"]).exits(0).stderr;
+    assert!(fleet.iter().all(|agent| agent.fields("notes/b")["n"] == "two"), "{set}");
+}
