@@ -1,4 +1,4 @@
-//! Whole agents in simulated worlds: every task of the agent, real QUIC with real TLS and foca, on a
+//! Whole agents in simulated worlds: every task of the agent, real QUIC with real TLS, on a
 //! simulated network, with simulated disks and clocks; the same seed, the same world, to the last byte
 //! of the last packet.
 //!
