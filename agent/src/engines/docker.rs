@@ -321,8 +321,9 @@ pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> 
         if systemd::runs(site.source, unit, [name, &order.id], pid.filter(|pid| *pid != 0)).await? {
             let taken = systemd::act(site.source.user, unit, order.action).await?;
             // A container that somebody has started by hand outlives the stop of its unit.
-            if order.action != Action::Stop || docker.pid_of(name).await?.is_none_or(|pid| pid == 0)
-            {
+            // Podman answers with an error while it removes a container, which has stopped then.
+            let runs = |pid: Result<Option<_>, Trouble>| matches!(pid, Ok(Some(1..)));
+            if order.action != Action::Stop || !runs(docker.pid_of(name).await) {
                 return Ok(taken);
             }
         } else if pid.is_none() && order.id == order.name {

@@ -187,12 +187,11 @@ impl Power {
         self.history.tell_step(guest, operation, step, words);
         let (changed, message) =
             done.map_err(|error| ApiError { message: format!("{name}: {error}"), ..error })?;
-        let state = self
-            .own
-            .borrow()
-            .inventory
-            .guest(&wish.guest)
-            .map_or(State::Stopped, |guest| guest.state);
+        let now = self.own.borrow();
+        let state = match now.inventory.guest(&wish.guest) {
+            Some(_) if !is_current(&now, guest) => State::Unknown,
+            now => now.map_or(State::Stopped, |guest| guest.state),
+        };
         Ok(Powered {
             operation: operation.clone(),
             guest: name,
@@ -208,9 +207,7 @@ impl Power {
         self.note(wish).await?;
         let (action, engine) = (wish.action, guest.engine);
         let need = |own: &Own| {
-            let is_current =
-                own.inventory.status(guest.source()).is_some_and(|it| it.health == Health::Ok);
-            let now = own.inventory.guest(&wish.guest).filter(|_| is_current);
+            let now = own.inventory.guest(&wish.guest).filter(|_| is_current(own, guest));
             action.need(engine, now.map_or(State::Unknown, |now| now.state))
         };
         // Somebody may have stopped the guest a moment ago, and the list does not show it yet.
@@ -271,6 +268,12 @@ impl Power {
             );
             return Err(ApiError::new(ErrorCode::Failed, message).hint(hint));
         }
+        if !is_seen(&own) && !is_current(&own, guest) {
+            return Ok((
+                true,
+                format!("{engine} says that the {action} is done; its list is late"),
+            ));
+        }
         let runs_on = now.is_some_and(|now| now.state == State::Running) && !is_seen(&own);
         if runs_on && matches!(action, Action::Stop | Action::Kill) {
             let message =
@@ -329,4 +332,9 @@ impl Power {
         let _ = timeout_at(deadline, own.wait_for(is_wanted)).await;
         own.borrow().clone()
     }
+}
+
+/// Whether the list of a guest's engine is up to date.
+fn is_current(own: &Own, guest: &Guest) -> bool {
+    own.inventory.status(guest.source()).is_some_and(|it| it.health == Health::Ok)
 }
