@@ -24,6 +24,9 @@ const REST_MS: u64 = 2_000;
 /// How long after that nothing may happen, and no disk may be written.
 const QUIET_MS: u64 = 15_000;
 
+/// How long an agreement on what can be forgotten takes at most, until it is on all disks.
+const AGREEMENT_MS: u64 = 5_000;
+
 impl World<'_> {
     /// Goes on until all is at rest.
     pub(super) fn come_to_rest(&mut self) -> Result<(), Broken> {
@@ -216,8 +219,25 @@ impl World<'_> {
         !belongs || self.ledger.may_be_gone(host, at_ms)
     }
 
-    /// Checks that all stays at rest: no disk is written, and every member keeps its state.
+    /// Checks that all stays at rest. Every ten minutes the members agree on what can be forgotten,
+    /// and write that down. If that happens just now, all must stay at rest after it.
     pub(super) fn stay_quiet(&mut self) -> Result<(), Broken> {
+        let agreements = |world: &Self| {
+            let members = world.members().into_iter().filter_map(|host| world.membership(host));
+            members.map(|member| member.replica.progress().borrow().cuts).max()
+        };
+        let before = agreements(self);
+        let Err(broken) = self.nothing_happens() else { return Ok(()) };
+        let end_ms = self.now_ms() + AGREEMENT_MS;
+        while broken.promise == Promise::Quiet && self.now_ms() < end_ms {
+            self.step()?;
+        }
+        let has_agreed = broken.promise == Promise::Quiet && agreements(self) > before;
+        if has_agreed { self.nothing_happens() } else { Err(broken) }
+    }
+
+    /// Checks that no disk is written, and that every member keeps its state.
+    fn nothing_happens(&mut self) -> Result<(), Broken> {
         let commits = |world: &Self| -> Vec<u64> {
             world.hosts.iter().map(|host| host.disk.commits()).collect()
         };
