@@ -26,6 +26,7 @@ pub mod invitation;
 pub mod isolation;
 pub mod links;
 pub mod liveness;
+pub mod mesh;
 pub mod metrics;
 pub mod notice;
 pub mod notify;

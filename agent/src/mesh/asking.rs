@@ -10,14 +10,14 @@ use bytes::Bytes;
 use quinn::{ReadError, RecvStream, SendStream};
 use tokio::time::{Instant, timeout};
 
+use peerage_proto::mesh::Path;
 use peerage_proto::id::NodeId;
 use peerage_proto::wire::{ALPN_MEMBER, Answer, CloseCode, Hello, Start, StreamCode, StreamKind};
 
 use super::Mesh;
-use super::dial::DialError;
-use super::frames::{FrameError, OpenError, read_frame, write_frame};
-use super::hello::say_hello;
-use super::path::Path;
+use super::paths::dial::DialError;
+use super::wire::frames::{FrameError, OpenError, read_frame, write_frame};
+use super::wire::hello::say_hello;
 
 /// Why a question has no answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use peerage_proto::address::Address;
 use peerage_proto::id::NodeId;
+use peerage_proto::mesh::DIAL_TIMEOUT;
 
 use super::Mesh;
-use super::dial::{DIAL_TIMEOUT, DialError, Pace, STAGGER};
+use super::paths::dial::{DialError, Pace, STAGGER};
 use super::pool::Pool;
-use super::ways::Way;
+use super::paths::ways::Way;
 
 /// How long a peer that is connected may take to show that the connection still leads to it.
 const PROOF_OF_LIFE: Duration = Duration::from_secs(1);

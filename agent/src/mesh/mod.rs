@@ -8,56 +8,20 @@
 //! two seconds: to another address of the peer, or to a detour through a member that reaches both.
 //! When a better path answers again, the connection moves back.
 //!
-//! The parts: [`Underlay`] is the socket, real or simulated; `tls` makes identities of keys;
-//! `hello` asks the gate; `pool` owns the connections, and `succession` decides which of two
-//! connections with one node counts; `door` limits the places for callers that have not shown who
-//! they are, and `accept` serves these callers; `peer` sends on one connection, [`Router`] delivers
-//! what arrives, and [`Shares`] keeps a peer from taking the places of others; `stall` finds that nothing
-//! large arrives, with the help of `gauge`, which looks into QUIC, and `bulk` holds large data back
-//! meanwhile; `ways` are the addresses of a node
-//! and the detours to it; `watch` keeps what is known of the answers on one connection, `patience`
-//! tells how long an answer may take, and `doubt` finds that none comes; `tending` then looks for
-//! another path; `detour` and `relay` lead packets through other members; `unmet` bounds what nodes
-//! cost that were never reached.
+//! The rooms, each of which knows only those before it: `door` limits the places for callers that
+//! have not shown who they are; `wire` is the socket, real or simulated ([`Underlay`]), with QUIC,
+//! TLS and the hello; `paths` are the ways to a node; `peer` is one connection; `pool` owns all
+//! connections, and carries out what [`peerage_proto::mesh`] decides.
 
-mod accept;
 mod asking;
-mod batching;
-mod bulk;
-mod detour;
-mod dial;
 mod door;
-mod doubt;
-mod endpoint;
-mod frames;
-mod gauge;
-mod hello;
 mod meeting;
-mod outbox;
-mod path;
-mod patience;
+mod paths;
 mod peer;
 mod pool;
-mod precedence;
-mod refusing;
-mod relay;
-mod report;
-mod router;
-mod shares;
-mod socket;
-mod stall;
-mod succession;
-mod tending;
 #[cfg(test)]
 mod tests;
-mod timer;
-mod tls;
-mod unmet;
-mod unsent;
-mod waiting;
-mod watch;
-mod ways;
-mod width;
+mod wire;
 
 use std::io;
 use std::net::SocketAddr;
@@ -76,27 +40,27 @@ use peerage_proto::links::NAMES_MAX;
 use peerage_proto::wire::{ALPN_JOIN, CloseCode, StreamKind};
 
 pub use asking::{AskError, write_answer};
-pub use dial::{Addresses, DialError};
+pub use paths::dial::{Addresses, DialError};
 pub use door::JoinDoor;
-pub use endpoint::{Bind, IDLE_TIMEOUT, Underlay};
-pub use frames::{FrameError, read_frame, write_frame};
-pub use hello::{Closed, Gate, Verdict};
-pub use outbox::OUTBOX_BYTES_MAX;
-pub use path::Path;
-pub use report::{DisconnectReason, Event, PeerStatus, Totals};
-pub use router::{Datagram, Frame, IncomingJoin, Message, Router, Session};
-pub use shares::Shares;
-pub use socket::Refusals;
-pub use timer::QuicRuntime;
-pub use tls::joining_binding;
-pub use ways::Places;
-pub use width::{narrowness, too_narrow};
+pub use wire::endpoint::{Bind, IDLE_TIMEOUT, Underlay};
+pub use wire::frames::{FrameError, read_frame, write_frame};
+pub use wire::hello::{Closed, Gate, Verdict};
+pub use peer::outbox::OUTBOX_BYTES_MAX;
+pub use peerage_proto::mesh::{Path, Places};
+pub use peer::report::{DisconnectReason, Event, PeerStatus, Totals};
+pub use peer::router::{Datagram, Frame, IncomingJoin, Message, Router, Session};
+pub use peer::shares::Shares;
+pub use wire::socket::Refusals;
+pub use wire::timer::QuicRuntime;
+pub use wire::tls::joining_binding;
+pub use wire::width::{narrowness, too_narrow};
 
-use detour::DetourSocket;
-use dial::Dialler;
-use pool::Pool;
-use tls::Identity;
-use waiting::Outgoing;
+use paths::detour::DetourSocket;
+use paths::dial::Dialler;
+use pool::{Pool, accept, refusing, relay};
+use wire::endpoint;
+use wire::tls::Identity;
+use pool::waiting::Outgoing;
 
 use crate::resolver::Resolver;
 

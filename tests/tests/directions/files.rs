@@ -49,7 +49,7 @@ const KNOWN: &[(&str, &[&str])] = &[
 #[test]
 fn the_files_of_a_room_know_each_other_in_no_circle_but_the_known_ones() {
     let rooms: Vec<Room> = ["agent/src", "proto/src"].into_iter().flat_map(rooms).collect();
-    assert!(rooms.iter().any(|room| room.name == "agent/src/mesh" && room.files.len() > 20));
+    assert!(rooms.iter().any(|room| room.name == "agent/src/mesh/wire" && room.files.len() > 8));
     let circles = rooms.iter().flat_map(Room::circles);
     let found: BTreeMap<_, _> =
         circles.map(|circle| ((circle.room, circle.files), circle.uses)).collect();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::paths::{frames_pass, path};
 use super::*;
-use crate::mesh::endpoint::endpoint;
+use crate::mesh::wire::endpoint::endpoint;
 
 /// The design says two seconds; the rest is for a machine that runs many tests at once.
 const MOVED_WITHIN: Duration = Duration::from_secs(6);
@@ -206,7 +206,7 @@ async fn whoever_carries_sees_nothing_of_what_is_said() {
         let underlay = Underlay { socket, ..underlay };
         let names = underlay.names.clone();
         let (endpoint, transport, _) = endpoint(underlay, &keypair, &identity).unwrap();
-        let detour_transport = Arc::new(super::super::endpoint::transport(false));
+        let detour_transport = Arc::new(crate::mesh::wire::endpoint::transport(false));
         let dialler = Dialler { endpoint, transport, detour_transport, identity, names };
         (keypair.node_id(), dialler, detours, packets)
     });
@@ -243,8 +243,8 @@ async fn whoever_carries_sees_nothing_of_what_is_said() {
         let said = connection.read_datagram().await.unwrap();
         (tls::peer_of(&connection), said)
     });
-    let pace = super::super::dial::Pace { timeout: BOUND, detours_after: Duration::ZERO };
-    let ways = [super::super::ways::Way::Detour(from_a)];
+    let pace = crate::mesh::paths::dial::Pace { timeout: BOUND, detours_after: Duration::ZERO };
+    let ways = [crate::mesh::paths::ways::Way::Detour(from_a)];
     let connection = soon(a.1.race_over(b.0, ALPN_MEMBER, &ways, pace)).await.unwrap();
     connection.send_datagram(Bytes::from_static(secret)).unwrap();
     let (who, said) = soon(heard).await.unwrap();

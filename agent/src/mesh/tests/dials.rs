@@ -1,7 +1,7 @@
 //! Whom a node dials, how many at once, and how long it rests after a failure.
 
 use super::*;
-use crate::mesh::dial::{BACKOFF_MAX, BACKOFF_MIN, DIAL_TIMEOUT};
+use peerage_proto::mesh::{BACKOFF_MAX, BACKOFF_MIN, DIAL_TIMEOUT};
 
 #[tokio::test]
 async fn another_key_at_the_address_is_refused_at_the_handshake() {

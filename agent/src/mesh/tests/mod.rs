@@ -29,6 +29,7 @@ use peerage_proto::wire::{
     ALPN_MEMBER, CloseCode, Hello, Refusal, RefusalCode, StreamKind, WIRE_VERSION,
 };
 
+use super::wire::tls;
 use super::*;
 use crate::resolver::tests::Zone;
 use cuts::Cuts;

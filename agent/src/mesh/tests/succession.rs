@@ -2,7 +2,7 @@
 //! ends.
 
 use super::*;
-use crate::mesh::hello::greet;
+use crate::mesh::wire::hello::greet;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn simultaneous_dials_end_in_one_connection_on_both_sides() {

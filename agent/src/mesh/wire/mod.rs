@@ -1,0 +1,12 @@
+//! What is below a connection with a member: the socket, QUIC, TLS, the frames and the hello.
+
+mod batching;
+pub(super) mod endpoint;
+pub(super) mod frames;
+pub(super) mod gauge;
+pub(super) mod hello;
+pub(super) mod socket;
+pub(super) mod timer;
+pub(super) mod tls;
+pub(super) mod width;
+mod unsent;
