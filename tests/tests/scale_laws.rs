@@ -17,8 +17,8 @@ fn idle_datagrams_per_second(nodes: usize) -> f64 {
     // The news of the start are passed on for a while.
     crowd.pass(Duration::from_secs(20));
     let before = crowd.sent().datagrams;
-    crowd.pass(Duration::from_secs(10));
-    (crowd.sent().datagrams - before) as f64 / nodes as f64 / 10.0
+    crowd.pass(MINUTE);
+    (crowd.sent().datagrams - before) as f64 / nodes as f64 / MINUTE.as_secs_f64()
 }
 
 #[test]

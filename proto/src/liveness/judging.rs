@@ -30,6 +30,7 @@ impl Liveness {
         let why = is_change.then(|| self.why(seat, claim.state, restarted, cause));
         self.table.put(seat, claim);
         if claim.state != State::Left {
+            self.news.is_pressing |= known.is_some() || claim.state != State::Alive;
             self.news.queue(seat, &mut self.table);
         }
         if from == State::Suspect {

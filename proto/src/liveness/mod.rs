@@ -171,7 +171,7 @@ impl Liveness {
                 self.watch.forget(node);
             }
             self.overlay.members(self.table.ring().clone(), |seat| self.table.presence(seat));
-            queued.into_iter().for_each(|node| self.spread(node));
+            queued.into_iter().for_each(|node| self.queue(node));
             self.begin_seeking();
         }
         self.settle()

@@ -2,7 +2,7 @@
 //!
 //! A node passes on whatever changes its table, over kept connections. A few news go to many
 //! members, twice, since a verdict depends on them. Many news at once, as after a cold start, go to
-//! three members, once. What is lost shows in the beats, and a table repairs it.
+//! three members, once, and so does the news that a member was first met. What is lost shows in the beats, and a table repairs it.
 //!
 //! A table may say that a member is down which is alive here: its sender may have been cut off. That
 //! is no reason to suspect the member. This node passes the claim on as a *challenge* instead. If
@@ -27,6 +27,8 @@ use crate::overlay::{Seat, Side};
 pub(super) struct News {
     /// The seats whose rows have changed, each once.
     queued: VecDeque<Seat>,
+    /// Whether any of them is more than that a member was first met.
+    pub(super) is_pressing: bool,
     /// The members that were told of last time, and are told of once more.
     again: Vec<NodeId>,
     /// The members that get the table, each with the seat at which its next part begins.
@@ -69,6 +71,12 @@ impl News {
 impl Liveness {
     /// Passes on how a member, or this node itself, stands.
     pub(super) fn spread(&mut self, node: NodeId) {
+        self.news.is_pressing = true;
+        self.queue(node);
+    }
+
+    /// Puts a member's row among the news.
+    pub(super) fn queue(&mut self, node: NodeId) {
         if let Some(seat) = self.table.ring().seat(&node) {
             self.news.queue(seat, &mut self.table);
         }
@@ -101,7 +109,11 @@ impl Liveness {
     fn tell_news(&mut self) {
         let mut seats = self.news.take(pace::TOLD_AT_ONCE, &mut self.table);
         let is_few = seats.len() <= CLAIMS_MAX;
-        let again = seats.iter().filter(|_| is_few).map(|seat| self.table.id(*seat)).collect();
+        let is_told_again = is_few && self.news.is_pressing;
+        let is_told_to_many = is_few && (self.news.is_pressing || !self.news.again.is_empty());
+        self.news.is_pressing &= !self.news.queued.is_empty();
+        let again =
+            seats.iter().filter(|_| is_told_again).map(|seat| self.table.id(*seat)).collect();
         for node in std::mem::replace(&mut self.news.again, again) {
             seats.extend(self.table.ring().seat(&node).filter(|seat| !seats.contains(seat)));
         }
@@ -110,7 +122,7 @@ impl Liveness {
             false => self.table.claim(seat).filter(|claim| claim.state != State::Left),
         };
         let claims: Vec<Claim> = seats.into_iter().filter_map(claim).collect();
-        let fanout = if is_few { pace::FANOUT_OF_FEW } else { pace::FANOUT_OF_MANY };
+        let fanout = if is_told_to_many { pace::FANOUT_OF_FEW } else { pace::FANOUT_OF_MANY };
         let relays = self.overlay.kept().relays(fanout, &mut self.rng);
         self.tell(&relays, &Message::Gossip, &claims);
     }
