@@ -38,6 +38,7 @@ pub mod timekeeping;
 pub mod vitals;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use peerage_proto::guests::Marks;
 use peerage_proto::id::{DataCenterId, NodeId};
@@ -71,6 +72,9 @@ use notices::OF_A_MEMBER;
 use tasks::Tasks;
 use timekeeping::ClockStanding;
 use vitals::VitalsHandle;
+
+/// How long a node that stops waits for its replica to push the last writes.
+const FLUSH_MAX: Duration = Duration::from_millis(250);
 
 /// A running membership, which its node starts, opens and stops. A caller takes out the handles
 /// that it uses.
@@ -117,6 +121,7 @@ impl Membership {
     /// Ends all tasks; with a goodbye, the others are told first.
     pub async fn stop(&self, goodbye: bool) {
         if goodbye {
+            let _ = tokio::time::timeout(FLUSH_MAX, self.replica.flush()).await;
             self.liveness.goodbye().await;
         }
         self.vitals.stop().await;

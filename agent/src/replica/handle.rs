@@ -135,6 +135,9 @@ pub(super) enum Request {
     Compact {
         reply: oneshot::Sender<Result<u64, WriteFailure>>,
     },
+    Flush {
+        reply: oneshot::Sender<()>,
+    },
     Query(Query),
 }
 
@@ -248,6 +251,15 @@ impl ReplicaHandle {
     pub fn close(&self) -> Closed {
         self.closed.send_replace(true);
         Closed(self.closed.clone())
+    }
+
+    /// Pushes the writes that wait for more writes, because the node is about to stop.
+    pub async fn flush(&self) {
+        let (reply, flushed) = oneshot::channel();
+        // A task that has ended pushes nothing any more.
+        if self.ask(Request::Flush { reply }).await.is_ok() {
+            let _ = flushed.await;
+        }
     }
 
     /// Whether the node is leaving.

@@ -29,7 +29,7 @@ const CHUNK_MAX: usize = 256;
 
 /// So few changes are verified on this node's own thread: another thread would begin later than this
 /// one is done, since the changes of one commit share a signature.
-const FEW: usize = 32;
+const FEW: usize = 64;
 
 /// A peer that has used up more than this share of its allowance has all its changes looked up first.
 const SPARING: f64 = 0.1;

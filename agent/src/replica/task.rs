@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_proto::id::NodeId;
-use peerage_proto::replica::desk::{Accepted, Desk, GROUP_MAX, Next, Pacing, Speech};
+use peerage_proto::replica::desk::{Accepted, Bundle, Desk, GROUP_MAX, Next, Pacing, Speech};
 use peerage_proto::replica::{Actor, Agreed, Commit, Replica, SignedChange, WriteError};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -61,6 +61,8 @@ pub struct ReplicaTask<D, O> {
     /// What watchers were told before its commit ended. The views follow it afterwards.
     early: Vec<SignedChange>,
     pacing: Pacing,
+    /// The changes that wait to be pushed, and the id of the floor on which they were committed.
+    bundle: (Bundle, u64),
 }
 
 impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
@@ -87,9 +89,20 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             bringing: Arc::default(),
             intake: Arc::new(Intake::new(clock)),
         };
-        let (desk, (early, pacing)) = (Desk::new(replica), Default::default());
-        let task =
-            Self { desk, disk, outlet, receipts, clock, requests, views, progress, early, pacing };
+        let (desk, (early, pacing, bundle)) = (Desk::new(replica), Default::default());
+        let task = Self {
+            desk,
+            disk,
+            outlet,
+            receipts,
+            clock,
+            requests,
+            views,
+            progress,
+            early,
+            pacing,
+            bundle,
+        };
         (task, handle)
     }
 
@@ -105,7 +118,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                     Next::Speak(speech) => speech,
                     Next::Commit(commit) => match self.commit(&commit, &mut gathered).await {
                         Ok(()) => {
-                            self.pacing.end(self.clock.now().mono);
+                            let took = self.pacing.end(self.clock.now().mono);
+                            self.bundle.0.note_commit(took);
                             self.desk.committed()
                         }
                         Err(cause) => {
@@ -122,14 +136,14 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
 
     /// Waits for requests and decides on them. `false` when nobody is left to ask.
     async fn gather(&mut self, gathered: &mut Vec<Request>) -> bool {
-        let overdue = self.desk.overdue_at();
-        let wait = overdue.map(|due| due.saturating_sub(self.clock.now().mono));
+        let due = self.desk.overdue_at().into_iter().chain(self.bundle.0.due()).min();
+        let wait = due.map(|due| due.saturating_sub(self.clock.now().mono));
         tokio::select! {
             some = self.requests.recv_many(gathered, GROUP_MAX) => {
                 self.decide(gathered);
                 some > 0
             }
-            // `next` asks the desk then, and tells what is overdue.
+            // `next` asks the desk then, tells what is overdue, and pushes what is due.
             () = after(wait) => true,
         }
     }
@@ -137,6 +151,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     /// What is to be done next. Changes that have waited too long by now for the rest of their
     /// commit are told without it.
     async fn next(&mut self, gathered: &mut Vec<Request>) -> Option<Next<Deferred>> {
+        self.push_what_is_due();
         self.linger(gathered).await;
         self.pacing.begin(self.clock.now().mono);
         let overdue = self.desk.tell_overdue(self.clock.now());
@@ -178,9 +193,11 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         let mut committing = std::pin::pin!(disk.commit(commit));
         loop {
             let room = self.desk.room();
+            let due = self.bundle.0.due().map(|due| due.saturating_sub(self.clock.now().mono));
             tokio::select! {
                 biased;
                 outcome = &mut committing => return outcome,
+                () = after(due) => self.push_bundle(),
                 some = self.requests.recv_many(gathered, room), if room > 0 => {
                     self.decide(gathered);
                     if some == 0 {
@@ -216,6 +233,9 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                 }
             }
             Request::Merge { changes, relay, proof, push, reply } => {
+                if push.is_some() {
+                    self.bundle.0.note_company();
+                }
                 let all = match proof {
                     true => desk.merge_proof(changes, relay, now),
                     false => {
@@ -247,6 +267,10 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                 desk.absorb(&seen);
                 let is_proven = !desk.replica().is_unproven(&seen);
                 desk.answer_after_commit(acknowledgement(reply, is_proven));
+            }
+            Request::Flush { reply } => {
+                self.push_bundle();
+                let _ = reply.send(());
             }
             Request::Compact { reply } => {
                 let forgotten = desk.compact();
@@ -293,10 +317,17 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         };
         self.publish(views);
         let floor = self.desk.replica().stored_floor().mark().id;
-        for (changes, receipt) in [(push, false), (ask, true)] {
-            if !changes.is_empty() {
-                self.outlet.push(&changes, receipt, floor);
-            }
+        if floor != self.bundle.1 {
+            self.push_bundle();
+            self.bundle.1 = floor;
+        }
+        self.bundle.0.add(self.desk.replica().node_id(), push);
+        if ask.is_empty() {
+            self.push_what_is_due();
+        } else {
+            // Changes leave in their order, and one that asks for a receipt does not wait.
+            self.push_bundle();
+            self.outlet.push(&ask, true, floor);
         }
         replies.into_iter().for_each(|reply| reply(&Ok(())));
         if !news.is_empty() {
@@ -307,6 +338,20 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         }
         if stored {
             self.progress.send_replace(progress(self.desk.replica()));
+        }
+    }
+
+    fn push_what_is_due(&mut self) {
+        if self.bundle.0.due().is_some_and(|due| due <= self.clock.now().mono) {
+            self.push_bundle();
+        }
+    }
+
+    fn push_bundle(&mut self) {
+        let (bundle, floor) = &mut self.bundle;
+        let changes = self.desk.unbundle(bundle, self.clock.now().mono);
+        if !changes.is_empty() {
+            self.outlet.push(&changes, false, *floor);
         }
     }
 

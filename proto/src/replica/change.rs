@@ -359,6 +359,22 @@ pub(super) fn sign_all(changes: &[SignedChange], key: &Keypair) {
     }
 }
 
+/// The same changes of the node with this key, under as few signatures as possible. Its body alone
+/// makes a change, so the old and the new form are one change to every node.
+pub(super) fn signed_anew(changes: &[SignedChange], key: &Keypair) -> Vec<SignedChange> {
+    let unsigned = |SignedChange(old): &SignedChange| {
+        let (change, bytes, quoted) = (old.change.clone(), old.bytes.clone(), old.quoted.clone());
+        let (hash, size, signature) = (old.hash, old.size, OnceLock::new());
+        SignedChange(Arc::new(Signed { change, hash, signature, size, bytes, quoted }))
+    };
+    let changes: Vec<SignedChange> = changes.iter().map(unsigned).collect();
+    let follows = |a: &SignedChange, b: &SignedChange| {
+        a.dot.writer == b.dot.writer && a.dot.seq + 1 == b.dot.seq
+    };
+    changes.chunk_by(follows).for_each(|together| sign_all(together, key));
+    changes
+}
+
 impl SignedChange {
     /// A change that has all its values, and is to be signed with [`sign_all`].
     pub(super) fn unsigned(mut change: Change) -> Self {

@@ -16,6 +16,7 @@
 //! [`Desk::proceed`], commits what that says, reports how the commit ended, and carries out the
 //! [`Speech`] that it gets. `R` is the owner's type of an answer to a caller.
 
+mod bundle;
 mod pacing;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ use super::{
 };
 use crate::time::Now;
 
+pub use bundle::Bundle;
 pub use pacing::Pacing;
 
 /// How many answers may wait for one commit before further callers must wait.
@@ -160,6 +162,11 @@ impl<R> Desk<R> {
     pub fn signed_replica(&mut self) -> &Replica {
         self.replica.sign();
         &self.replica
+    }
+
+    /// Empties a bundle, and answers with the changes to be pushed.
+    pub fn unbundle(&self, bundle: &mut Bundle, now: Duration) -> Vec<SignedChange> {
+        bundle.take(&self.replica.key, now)
     }
 
     /// What is being committed now.

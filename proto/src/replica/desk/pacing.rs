@@ -52,12 +52,14 @@ impl Pacing {
         (self.running, self.is_urgent) = ((std::mem::take(&mut self.writes), now), false);
     }
 
-    /// The commit is on disk. Its writers are expected back soon.
-    pub fn end(&mut self, now: Duration) {
-        if let (writes @ 1.., begun) = self.running {
-            let wait = (now.saturating_sub(begun) * WRITERS_WAIT_COMMITS).min(WRITERS_WAIT_MAX);
+    /// The commit is on disk. Its writers are expected back soon. Answers with how long it took.
+    pub fn end(&mut self, now: Duration) -> Duration {
+        let (writes, took) = (self.running.0, now.saturating_sub(self.running.1));
+        if writes > 0 {
+            let wait = (took * WRITERS_WAIT_COMMITS).min(WRITERS_WAIT_MAX);
             self.expected = (writes + self.writes, now + wait);
         }
+        took
     }
 }
 

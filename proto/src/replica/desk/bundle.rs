@@ -1,0 +1,179 @@
+//! Which changes are pushed together.
+//!
+//! A push costs every other node a packet and a signature check, whether it has one change or many.
+//! While several nodes write all the time, that is most of their work. So a write that follows
+//! closely on the last push waits for more, and all are pushed in one frame, under one signature (the
+//! idea of Nagle's algorithm, RFC 896). A write after a pause never waits, and neither do the writes
+//! of a node that is the only one to write. Changes that this node passes on for others wait in the
+//! same way, and keep their signatures.
+
+use std::mem;
+use std::time::Duration;
+
+use crate::id::NodeId;
+use crate::identity::Keypair;
+use crate::replica::SignedChange;
+use crate::replica::change::signed_anew;
+
+/// How long changes wait after a push: so many times as long as commits lately took, and at most.
+/// Commits take long where the host is busy. After a second, other nodes would ask for the changes.
+const WAIT_COMMITS: u32 = 16;
+const WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// One commit counts for this part of the mean (as in RFC 6298).
+const SMOOTHING: u32 = 8;
+
+/// From how many changes or bytes on a bundle leaves at once: one signature covers no more changes.
+const CHANGES_MAX: usize = 64;
+const BYTES_MAX: usize = 64 * 1024;
+
+/// The changes that are on this node's disk, and not pushed yet. Times are on the monotonic clock.
+#[derive(Debug, Default)]
+pub struct Bundle {
+    own: Waiting,
+    passed_on: Waiting,
+    /// Whether changes of other nodes came since this node pushed its own.
+    has_company: bool,
+    /// How long after a push the next one waits.
+    wait: Duration,
+}
+
+#[derive(Debug, Default)]
+struct Waiting {
+    changes: Vec<SignedChange>,
+    /// Of how many commits they are.
+    commits: usize,
+    /// When such changes were last pushed.
+    pushed: Option<Duration>,
+}
+
+impl Waiting {
+    fn add(&mut self, changes: Vec<SignedChange>) {
+        self.commits += usize::from(!changes.is_empty());
+        self.changes.extend(changes);
+    }
+
+    fn due(&self, wait: Option<Duration>) -> Option<Duration> {
+        let has_room = self.changes.len() < CHANGES_MAX
+            && self.changes.iter().map(SignedChange::size_bytes).sum::<usize>() < BYTES_MAX;
+        let due = self.pushed.zip(wait).filter(|_| has_room).map(|(pushed, wait)| pushed + wait);
+        (!self.changes.is_empty()).then_some(due.unwrap_or_default())
+    }
+
+    fn take(&mut self, now: Duration) -> Vec<SignedChange> {
+        if mem::take(&mut self.commits) > 0 {
+            self.pushed = Some(now);
+        }
+        mem::take(&mut self.changes)
+    }
+}
+
+impl Bundle {
+    /// A commit took so long.
+    pub fn note_commit(&mut self, took: Duration) {
+        let wait = (took * WAIT_COMMITS).min(2 * WAIT_MAX);
+        self.wait = ((self.wait * (SMOOTHING - 1) + wait) / SMOOTHING).min(WAIT_MAX);
+    }
+
+    /// Another node pushed changes.
+    pub fn note_company(&mut self) {
+        self.has_company = true;
+    }
+
+    /// Takes in what the node `me` is to push of one commit.
+    pub fn add(&mut self, me: NodeId, changes: Vec<SignedChange>) {
+        let (own, passed_on) = changes.into_iter().partition(|it| it.dot.writer.node == me);
+        self.own.add(own);
+        self.passed_on.add(passed_on);
+    }
+
+    /// When the bundle is to leave; none while it is empty. What this node writes into the records
+    /// of the Data Center, such as its members, never waits.
+    pub fn due(&self) -> Option<Duration> {
+        let may_wait = self.has_company && !self.own.changes.iter().any(|it| it.path.is_reserved());
+        let own = self.own.due(may_wait.then_some(self.wait));
+        own.into_iter().chain(self.passed_on.due(Some(self.wait))).min()
+    }
+
+    /// The changes to be pushed now. `key` is that of this node.
+    pub(super) fn take(&mut self, key: &Keypair, now: Duration) -> Vec<SignedChange> {
+        let (commits, mut own) = (self.own.commits, self.own.take(now));
+        self.has_company &= commits == 0;
+        if commits > 1 {
+            own = signed_anew(&own, key);
+        }
+        [self.passed_on.take(now), own].concat()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::DataCenterId;
+    use crate::replica::{Actor, Edit, Limits, Replica};
+    use crate::time::Now;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    fn key() -> Keypair {
+        Keypair::from_seed([1; 32])
+    }
+
+    /// Changes of one writer, each of a commit of its own.
+    fn written(count: usize) -> Vec<SignedChange> {
+        let mut replica = Replica::new(DataCenterId([1; 16]), key(), Limits::default());
+        let write = |n| {
+            let set = [("f".parse().unwrap(), "x".repeat(300).into())].into();
+            let (edit, now) = (Edit { set, ..Edit::default() }, Now { mono: MS, wall_ms: 1_000 });
+            let path = format!("x/{n}").parse().unwrap();
+            replica.write(&path, edit, Actor::agent(), 1, now).unwrap().0.change.unwrap()
+        };
+        (0..count).map(write).collect()
+    }
+
+    #[test]
+    fn a_write_waits_only_soon_after_a_push_and_while_others_write_too() {
+        let (mut bundle, changes) = (Bundle::default(), written(CHANGES_MAX + 1));
+        bundle.note_commit(SMOOTHING * MS);
+        bundle.note_company();
+        assert_eq!(bundle.due(), None);
+        bundle.add(key().node_id(), changes[..1].to_vec());
+        assert_eq!(bundle.due(), Some(Duration::ZERO), "it is the first");
+        assert_eq!(bundle.take(&key(), 5 * MS).len(), 1);
+        bundle.add(key().node_id(), changes[1..2].to_vec());
+        assert_eq!(bundle.due(), Some(Duration::ZERO), "nobody else writes");
+        bundle.note_company();
+        assert_eq!(bundle.due(), Some((5 + WAIT_COMMITS) * MS));
+        (0..SMOOTHING).for_each(|_| bundle.note_commit(Duration::from_secs(9)));
+        assert_eq!(bundle.due(), Some(5 * MS + WAIT_MAX));
+        bundle.add(key().node_id(), changes[2..].to_vec());
+        assert_eq!(bundle.due(), Some(Duration::ZERO), "it is full");
+    }
+
+    #[test]
+    fn changes_of_others_wait_soon_after_a_push_and_keep_their_signatures() {
+        let (mut bundle, changes, me) =
+            (Bundle::default(), written(3), Keypair::from_seed([2; 32]));
+        bundle.note_commit(SMOOTHING * MS);
+        bundle.add(me.node_id(), changes[..1].to_vec());
+        assert_eq!(bundle.due(), Some(Duration::ZERO));
+        bundle.take(&me, MS);
+        changes[1..].iter().for_each(|change| bundle.add(me.node_id(), vec![change.clone()]));
+        assert_eq!(bundle.due(), Some((1 + WAIT_COMMITS) * MS));
+        let sent = bundle.take(&me, MS);
+        assert!(sent.iter().map(SignedChange::bytes).eq(changes[1..].iter().map(|it| it.bytes())));
+    }
+
+    #[test]
+    fn the_changes_of_a_bundle_are_the_same_ones_and_share_a_signature() {
+        let (mut bundle, mut changes) = (Bundle::default(), written(6));
+        // The numbers of the changes under one signature follow on each other.
+        changes.remove(4);
+        changes.iter().for_each(|change| bundle.add(key().node_id(), vec![change.clone()]));
+        let sent = bundle.take(&key(), MS);
+        let read = sent.iter().map(|change| SignedChange::verify(change.bytes()).unwrap());
+        assert!(read.zip(&changes).all(|(read, change)| read.is(change) && *read == **change));
+        let signed_with = sent.iter().map(|change| change.bytes()[1]).collect::<Vec<_>>();
+        assert_eq!(signed_with, [4, 4, 4, 4, 1]);
+    }
+}
