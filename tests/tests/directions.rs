@@ -63,7 +63,7 @@ const PROTO: &[(&str, &[&str])] = &[
     ("links", &["address", "backoff"]),
     ("liveness", &["allowance", "backoff", "id", "identity", "overlay", "time"]),
     ("overlay", &["id"]),
-    ("mesh", &["address", "allowance", "backoff", "id", "links", "roster"]),
+    ("mesh", &["address", "allowance", "backoff", "id", "roster"]),
     ("metrics", &["address", "settings", "text", "web_request"]),
     ("notice", &["repeats", "time"]),
     ("notify", &["codec", "id", "notice", "settings", "text", "time", "web_request", "wire"]),

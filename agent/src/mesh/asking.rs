@@ -10,8 +10,8 @@ use bytes::Bytes;
 use quinn::{ReadError, RecvStream, SendStream};
 use tokio::time::{Instant, timeout};
 
-use peerage_proto::mesh::Path;
 use peerage_proto::id::NodeId;
+use peerage_proto::mesh::Path;
 use peerage_proto::wire::{ALPN_MEMBER, Answer, CloseCode, Hello, Start, StreamCode, StreamKind};
 
 use super::Mesh;

@@ -9,8 +9,8 @@ use peerage_proto::mesh::DIAL_TIMEOUT;
 
 use super::Mesh;
 use super::paths::dial::{DialError, Pace, STAGGER};
-use super::pool::Pool;
 use super::paths::ways::Way;
+use super::pool::Pool;
 
 /// How long a peer that is connected may take to show that the connection still leads to it.
 const PROOF_OF_LIFE: Duration = Duration::from_secs(1);

@@ -40,16 +40,16 @@ use peerage_proto::links::NAMES_MAX;
 use peerage_proto::wire::{ALPN_JOIN, CloseCode, StreamKind};
 
 pub use asking::{AskError, write_answer};
-pub use paths::dial::{Addresses, DialError};
 pub use door::JoinDoor;
-pub use wire::endpoint::{Bind, IDLE_TIMEOUT, Underlay};
-pub use wire::frames::{FrameError, read_frame, write_frame};
-pub use wire::hello::{Closed, Gate, Verdict};
+pub use paths::dial::{Addresses, DialError};
 pub use peer::outbox::OUTBOX_BYTES_MAX;
-pub use peerage_proto::mesh::{Path, Places};
 pub use peer::report::{DisconnectReason, Event, PeerStatus, Totals};
 pub use peer::router::{Datagram, Frame, IncomingJoin, Message, Router, Session};
 pub use peer::shares::Shares;
+pub use peerage_proto::mesh::{Path, Places};
+pub use wire::endpoint::{Bind, IDLE_TIMEOUT, Underlay};
+pub use wire::frames::{FrameError, read_frame, write_frame};
+pub use wire::hello::{Closed, Gate, Verdict};
 pub use wire::socket::Refusals;
 pub use wire::timer::QuicRuntime;
 pub use wire::tls::joining_binding;
@@ -57,10 +57,10 @@ pub use wire::width::{narrowness, too_narrow};
 
 use paths::detour::DetourSocket;
 use paths::dial::Dialler;
+use pool::waiting::Outgoing;
 use pool::{Pool, accept, refusing, relay};
 use wire::endpoint;
 use wire::tls::Identity;
-use pool::waiting::Outgoing;
 
 use crate::resolver::Resolver;
 

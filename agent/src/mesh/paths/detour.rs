@@ -20,9 +20,9 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-use peerage_proto::mesh::Path;
 use peerage_proto::id::NodeId;
 use peerage_proto::links::canonical;
+use peerage_proto::mesh::Path;
 use peerage_proto::wire::DETOUR_PACKET_BYTES_MAX;
 
 use crate::mesh::wire::endpoint::IDLE_TIMEOUT;

@@ -10,17 +10,17 @@ use futures_util::stream::FuturesUnordered;
 use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, TransportConfig};
 use quinn_proto::TransportErrorCode;
 
-use peerage_proto::mesh::{DIAL_TIMEOUT, Failure, Path, Places};
 use peerage_proto::address::Address;
 use peerage_proto::id::NodeId;
 use peerage_proto::links::{NAMES_MAX, canonical};
+use peerage_proto::mesh::{DIAL_TIMEOUT, Failure, Path, Places};
 use peerage_proto::roster::ADDRESSES_MAX;
 use peerage_proto::time::HowLong;
 use peerage_proto::wire::Refusal;
 
+use super::ways::Way;
 use crate::mesh::wire::hello::GreetError;
 use crate::mesh::wire::tls::Identity;
-use super::ways::Way;
 use crate::mesh::wire::width::too_narrow;
 use crate::resolver::{Resolver, Unresolved};
 

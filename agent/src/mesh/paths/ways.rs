@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use peerage_proto::mesh::Path;
 use peerage_proto::address::{Address, HostName};
 use peerage_proto::links::canonical;
+use peerage_proto::mesh::Path;
 
 use super::detour::Detour;
 

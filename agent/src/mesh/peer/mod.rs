@@ -18,20 +18,20 @@ use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use peerage_proto::mesh::{Condition, Path, Standing};
 use peerage_proto::id::NodeId;
+use peerage_proto::mesh::{Condition, Path, Standing};
 use peerage_proto::wire::{CloseCode, Hello, StreamKind, cut};
 
 use self::bulk::{ALONE_BYTES_MAX, Bulk, SMALL_BYTES_MAX, see_through, send_alone};
+use self::outbox::{OUTBOX_BYTES_MAX, Outbox, Put, write_frames};
+use self::report::{Counters, DisconnectReason, PeerStatus};
+use self::router::detach;
+use self::watch::Watch;
 use super::paths::detour::Detours;
 use super::wire::frames::{OpenError, kind_byte};
 use super::wire::gauge::Gauge;
 use super::wire::hello::Greeted;
-use self::outbox::{OUTBOX_BYTES_MAX, Outbox, Put, write_frames};
-use self::report::{Counters, DisconnectReason, PeerStatus};
-use self::router::detach;
 use super::wire::tls::connection_name;
-use self::watch::Watch;
 
 /// Messages that may be under way to one peer; more are dropped.
 pub(super) const MESSAGES_OUT_MAX: usize = 32;

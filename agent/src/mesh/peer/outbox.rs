@@ -11,8 +11,8 @@ use tokio::sync::Notify;
 use peerage_proto::wire::{CloseCode, StreamKind};
 
 use super::bulk::{ALONE_BYTES_MAX, ALONE_WAITING_MAX, Bulk, send_alone, take_back};
-use crate::mesh::wire::frames::{OpenError, PREFIX_BYTES, kind_byte, put_frame};
 use super::report::Counters;
+use crate::mesh::wire::frames::{OpenError, PREFIX_BYTES, kind_byte, put_frame};
 
 /// What may wait in the outbox of one peer. A peer that is further behind is better served by
 /// anti-entropy, so its connection is closed.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use peerage_proto::mesh::Path;
 use peerage_proto::address::Address;
 use peerage_proto::id::NodeId;
+use peerage_proto::mesh::Path;
 use peerage_proto::wire::{CloseCode, Hello};
 
 use crate::mesh::paths::dial::DialError;

@@ -20,10 +20,10 @@ use tokio::time::timeout;
 use peerage_proto::id::NodeId;
 use peerage_proto::wire::{CloseCode, StreamCode, StreamKind};
 
-use crate::mesh::door::JoinDoor;
-use crate::mesh::wire::frames::{FrameError, read_frame};
 use super::report::Counters;
 use super::shares::Shares;
+use crate::mesh::door::JoinDoor;
+use crate::mesh::wire::frames::{FrameError, read_frame};
 
 /// How long a message may take from its first byte to its last.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,14 +13,14 @@ use peerage_proto::id::NodeId;
 use peerage_proto::links::canonical;
 use peerage_proto::wire::{ALPN_JOIN, ALPN_MEMBER, CloseCode, RefusalCode};
 
+use super::Pool;
 use crate::mesh::door::{Door, Open, Place};
+use crate::mesh::peer::Peer;
+use crate::mesh::peer::router::IncomingJoin;
 use crate::mesh::wire::endpoint::{
     Accepting, RECEIVE_WINDOW_BYTES, SESSIONS_PER_PEER_MAX, STREAMS_IN_PER_PEER_MAX,
 };
 use crate::mesh::wire::hello::{GreetError, HELLO_TIMEOUT, welcome};
-use crate::mesh::peer::Peer;
-use super::Pool;
-use crate::mesh::peer::router::IncomingJoin;
 use crate::mesh::wire::tls;
 
 /// Connections in all, those of members and others.

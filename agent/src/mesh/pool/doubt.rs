@@ -8,8 +8,8 @@ use tokio::time::sleep;
 use peerage_proto::mesh::{Finding, Look};
 use peerage_proto::wire::CloseCode;
 
-use crate::mesh::peer::Peer;
 use super::Pool;
+use crate::mesh::peer::Peer;
 
 impl Pool {
     /// Something was handed to the connection: makes sure that a task looks for an answer.

@@ -28,22 +28,20 @@ use quinn::Connection;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, broadcast, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-use peerage_proto::mesh::{DIAL_TIMEOUT, Held, Patience, Routes, places_of_a_dial};
 use peerage_proto::address::Address;
 use peerage_proto::id::NodeId;
 use peerage_proto::identity::Keypair;
+use peerage_proto::mesh::{DIAL_TIMEOUT, Held, Patience, Routes, places_of_a_dial};
 use peerage_proto::wire::ALPN_MEMBER;
 
+use self::waiting::{Dial, Outgoing};
 use super::paths::detour::Detours;
-use super::paths::dial::{
-    Addresses, DialError, Dialler, Pace, STAGGER,
-};
-use super::wire::hello::{AnyGate, greet};
+use super::paths::dial::{Addresses, DialError, Dialler, Pace, STAGGER};
+use super::paths::ways::Way;
 use super::peer::Peer;
 use super::peer::report::{Counters, Event};
 use super::peer::router::Router;
-use self::waiting::{Dial, Outgoing};
-use super::paths::ways::Way;
+use super::wire::hello::{AnyGate, greet};
 use crate::repeats::Lines;
 
 /// How many dials of each kind may be under way at once; further ones wait their turn. Dials of

@@ -14,8 +14,8 @@ use tokio::sync::broadcast::error::RecvError;
 use peerage_proto::id::NodeId;
 use peerage_proto::links::canonical;
 
-use crate::mesh::peer::Peer;
 use super::Pool;
+use crate::mesh::peer::Peer;
 use crate::mesh::peer::report::Event;
 use crate::mesh::wire::socket::REFUSALS_MAX;
 

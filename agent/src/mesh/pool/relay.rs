@@ -19,8 +19,8 @@ use peerage_proto::allowance::{Allowance, Bucket};
 use peerage_proto::id::NodeId;
 use peerage_proto::wire::Detour;
 
-use crate::mesh::paths::detour::Packet;
 use super::Pool;
+use crate::mesh::paths::detour::Packet;
 use crate::mesh::peer::router::Message;
 
 /// Messages about detours that wait to be looked at.

@@ -17,12 +17,12 @@ use tokio::time::{Instant, sleep, timeout};
 use peerage_proto::bulk::{Trials, Wait, Watch};
 use peerage_proto::wire::StreamKind;
 
+use super::Pool;
+use crate::mesh::peer::Peer;
 use crate::mesh::peer::bulk::{SMALL_BYTES_MAX, take_back};
+use crate::mesh::peer::report::Event;
 use crate::mesh::wire::frames::kind_byte;
 use crate::mesh::wire::gauge::Gauge;
-use crate::mesh::peer::Peer;
-use super::Pool;
-use crate::mesh::peer::report::Event;
 
 /// How often this node checks whether large data on its way stands still.
 const LOOK_EVERY: Duration = Duration::from_millis(50);

@@ -10,8 +10,8 @@ use peerage_proto::address::Address;
 use peerage_proto::mesh::{Precedence, Present};
 use peerage_proto::wire::CloseCode;
 
-use crate::mesh::peer::Peer;
 use super::Pool;
+use crate::mesh::peer::Peer;
 use crate::mesh::peer::report::{DisconnectReason, Event};
 use crate::mesh::peer::router::deliver;
 

@@ -12,15 +12,15 @@ use quinn::Connection;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use peerage_proto::mesh::{Attempts, BETTERMENT_WAIT_MAX, Path, Want};
 use peerage_proto::address::Address;
 use peerage_proto::id::NodeId;
+use peerage_proto::mesh::{Attempts, BETTERMENT_WAIT_MAX, Path, Want};
 use peerage_proto::wire::CloseCode;
 
-use crate::mesh::paths::dial::{DialError, Pace};
-use crate::mesh::peer::Peer;
 use super::{BETTERMENTS_MAX, Pool, RESCUES_MAX, Table};
+use crate::mesh::paths::dial::{DialError, Pace};
 use crate::mesh::paths::ways::Way;
+use crate::mesh::peer::Peer;
 
 /// How long one attempt to reach a peer that does not answer may take. The connection that replaces
 /// the old one should be there within two seconds of the first packet that was lost.
@@ -190,7 +190,9 @@ async fn look_after(pool: Arc<Pool>, id: NodeId, wake: Arc<Notify>) {
             Want::Nothing => return,
             Want::Rescue { not_through } => {
                 let is_reached = pool.rescue(&peer, not_through).await;
-                let Some(wait) = attempts.after_rescue(is_reached, rand::random()) else { continue };
+                let Some(wait) = attempts.after_rescue(is_reached, rand::random()) else {
+                    continue;
+                };
                 tokio::select! {
                     _ = peer.connection.closed() => {}
                     () = sleep(wait) => {}

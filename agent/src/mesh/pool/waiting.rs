@@ -9,10 +9,10 @@ use tokio::sync::oneshot;
 use peerage_proto::wire::StreamKind;
 
 use crate::mesh::paths::dial::DialError;
-use crate::mesh::wire::frames::PREFIX_BYTES;
-use crate::mesh::peer::outbox::OUTBOX_BYTES_MAX;
 use crate::mesh::peer::Peer;
+use crate::mesh::peer::outbox::OUTBOX_BYTES_MAX;
 use crate::mesh::peer::report::Counters;
+use crate::mesh::wire::frames::PREFIX_BYTES;
 
 /// Datagrams and messages that wait for a dial; the oldest is dropped first. Frames are bounded by
 /// [`OUTBOX_BYTES_MAX`] instead, as in the outbox that they move to: a gap in them costs a repair.

@@ -21,11 +21,11 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 
 use peerage_proto::identity::Keypair;
 
-use crate::mesh::door::Open;
 use super::gauge::Gauged;
 use super::socket::{HearingSocket, Refusals};
 use super::timer::QuicRuntime;
 use super::tls::Identity;
+use crate::mesh::door::Open;
 use crate::resolver::Resolver;
 
 /// How long a connection may be silent before both sides forget it. QUIC does not keep it alive:

@@ -241,7 +241,10 @@ pub(in crate::mesh) async fn greet(
 }
 
 /// Says hello on a new connection, and reads the answer.
-pub(in crate::mesh) async fn say_hello(connection: &Connection, ours: &Hello) -> Result<Answer, GreetError> {
+pub(in crate::mesh) async fn say_hello(
+    connection: &Connection,
+    ours: &Hello,
+) -> Result<Answer, GreetError> {
     let (mut send, mut recv) = connection.open_bi().await?;
     write_frame(&mut send, &ours.encode(), HELLO_BYTES_MAX).await?;
     let answer = read_frame(&mut recv, HELLO_BYTES_MAX).await?.ok_or(FrameError::CutShort)?;

@@ -8,5 +8,5 @@ pub(super) mod hello;
 pub(super) mod socket;
 pub(super) mod timer;
 pub(super) mod tls;
-pub(super) mod width;
 mod unsent;
+pub(super) mod width;

@@ -97,7 +97,10 @@ impl HearingSocket {
     ///
     /// # Errors
     /// What the kernel says.
-    pub(in crate::mesh) fn new(socket: std::net::UdpSocket, refusals: Refusals) -> io::Result<Self> {
+    pub(in crate::mesh) fn new(
+        socket: std::net::UdpSocket,
+        refusals: Refusals,
+    ) -> io::Result<Self> {
         // A kernel without this option reports no refusals, so dead peers are then noticed by their
         // silence alone.
         let v4 = setsockopt(&socket, sockopt::Ipv4RecvErr, &true);
