@@ -58,6 +58,15 @@ fn a_member_without_a_connection_is_not_measured_until_it_is_asked_for() {
     let links = agent.cli(&["--json", "links", name]).exits(0).json();
     assert!(links["path"] == "direct" && links["rtt_ms"].is_number(), "{links}");
 
+    let paths = |command: &[&str]| -> Vec<Value> {
+        let rows = agent.cli(command).exits(0).json();
+        let cells = rows.as_array().unwrap().iter().flat_map(|row| row["to"].as_array().unwrap());
+        cells.map(|to| to["path"].clone()).collect()
+    };
+    assert!(paths(&["--json", "reachability"]).contains(&json!("-")));
+    let measured = || paths(&["--json", "reachability", "--measure"]);
+    until("the map is full", SOON, measured, |all| *all == vec!["direct"; NODES * (NODES - 1)]);
+
     let set = agent.cli(&["settings", "set", "notes/b", "n=two", "--wait", "all"]).exits(0).stderr;
     assert!(fleet.iter().all(|agent| agent.fields("notes/b")["n"] == "two"), "{set}");
 }

@@ -3,13 +3,14 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use peerage_proto::access::Caller;
 use peerage_proto::address::Address;
 use peerage_proto::api::links::{
     ConfirmLinks, GetLinks, GetNodeLinks, LinkWish, Links, ListReach, OwnLink, PeerLinks, Reach,
     Reached, ResetLinks, SetLinks,
 };
-use peerage_proto::api::members::Member;
+use peerage_proto::api::members::{Member, MemberState};
 use peerage_proto::api::text::url_encoded;
 use peerage_proto::api::{ApiError, ErrorCode};
 use peerage_proto::id::NodeId;
@@ -158,23 +159,36 @@ impl Serve<ListReach> for Agent {
         let limit = request.limit.map_or(ListReach::MEMBERS_MAX, |limit| limit.get() as usize);
         let limit = limit.min(ListReach::MEMBERS_MAX);
         let after = request.after.unwrap_or_default();
-        let members = members::members(&self.node).into_iter();
-        let members = members.filter(|member| !member.state.is_gone() && member.name > after);
-        let members: Vec<Member> = members.take(limit).collect();
+        let listed = || -> Vec<Member> {
+            let members = members::members(&self.node).into_iter();
+            members.filter(|it| !it.state.is_gone() && it.name > after).take(limit).collect()
+        };
+        let mut members = listed();
+        let own = self.node.id().to_string();
+        let has_row =
+            matches!(caller, Caller::Forwarded(_)) || members.iter().any(|member| member.id == own);
+        if has_row && request.measure {
+            let alive = members.iter().filter(|it| it.state == MemberState::Alive && !it.is_self);
+            let dials = alive.filter_map(|it| Some(self.node.mesh().connect(it.id.parse().ok()?)));
+            // What is not connected by then is told as not measured.
+            let _ = timeout(MEASURED_WITHIN / 2, join_all(dials)).await;
+            members = listed();
+        }
         let to = |member: &Member| Reached {
             id: member.id.clone(),
             state: member.state.clone(),
             path: member.path.clone(),
             rtt_ms: member.rtt_ms,
         };
-        let own = self.node.id().to_string();
         let mut rows = Vec::new();
-        if matches!(caller, Caller::Forwarded(_)) || members.iter().any(|member| member.id == own) {
+        if has_row {
             let to = members.iter().filter(|member| !member.is_self).map(to).collect();
             rows.push(Reach { name: self.node.name(), id: own, to });
         }
         // The others know the same members, or will soon.
-        let path = format!("reachability?limit={limit}&after={}", url_encoded(&after, false));
+        let measure = if request.measure { "&measure=true" } else { "" };
+        let after = url_encoded(&after, false);
+        let path = format!("reachability?limit={limit}&after={after}{measure}");
         let is_wanted = |member: &Member| members.iter().any(|wanted| wanted.id == member.id);
         let told = self.listed_by_others(caller, &path, is_wanted).await.into_iter();
         // Each member speaks for itself alone.

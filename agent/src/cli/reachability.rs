@@ -19,6 +19,9 @@ pub struct ReachabilityArgs {
     /// How many nodes to ask, at most 48
     #[arg(long, value_name = "N", default_value = "16")]
     limit: NonZeroU32,
+    /// Let these nodes connect with each other first, where they hold no connection
+    #[arg(long)]
+    measure: bool,
 }
 
 pub(super) async fn reachability(
@@ -26,7 +29,7 @@ pub(super) async fn reachability(
     client: &Client,
     console: &mut Console,
 ) -> Outcome {
-    let request = ListReach { after: args.after, limit: Some(args.limit) };
+    let request = ListReach { after: args.after, limit: Some(args.limit), measure: args.measure };
     let rows = console.attend("asking the nodes", client.call(&request)).await?;
     if console.wants_json() {
         return console.json(&rows);

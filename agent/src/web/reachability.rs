@@ -30,6 +30,8 @@ const SLOWER_MS: f64 = 5.0;
 pub(super) struct Wanted {
     /// The node after which the page begins.
     after: Option<String>,
+    /// Whether the nodes connect with each other first.
+    measure: bool,
 }
 
 /// How one node sees another.
@@ -72,6 +74,10 @@ impl Map<'_> {
         cell.cloned().unwrap_or(Cell::Unknown)
     }
 
+    fn is_partly_unmeasured(&self) -> bool {
+        self.cells.values().any(|cell| *cell == Cell::Unmeasured)
+    }
+
     fn answered(&self, node: &Member) -> bool {
         self.cells.keys().any(|(from, _)| *from == node.id)
     }
@@ -80,7 +86,8 @@ impl Map<'_> {
 pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
     let after = wanted.after.clone().unwrap_or_default();
     let limit = NonZeroU32::new(SHOWN);
-    let asked = view.ask(ListReach { after: wanted.after.clone(), limit }).await;
+    let asked =
+        view.ask(ListReach { after: wanted.after.clone(), limit, measure: wanted.measure }).await;
     let rows = match asked.and_then(|rows| Ok((rows.all(), view.sight()?))) {
         Ok((rows, sight)) => rows.into_iter().filter(|row| sight.shows(row)).collect::<Vec<_>>(),
         Err(error) => return view.failed(&error),
@@ -100,7 +107,12 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
                 header {
                     h2 { (words.matrix) }
                     span.acts {
-                        @if wanted.after.is_some() {
+                        @if map.is_partly_unmeasured() {
+                            a.btn.s-btn href={ (Tab::Reachability.path()) "?measure=true&after=" (url_encoded(&after, false)) } {
+                                (words.measure)
+                            }
+                        }
+                        @if !after.is_empty() {
                             a.btn.s-btn href=(Tab::Reachability.path()) { (words.first) }
                         }
                         @if let Some(last) = map.nodes.last().filter(|_| is_more) {
@@ -197,7 +209,7 @@ fn matrix(view: &View, map: &Map<'_>) -> Markup {
                 li { i.r1 { "0.4" } (words.fast) } li { i.r2 { "2.1" } (words.slow) }
                 li { i.r3 { "7.5" } (words.slower) } li { i.via { "via" } (words.through) }
                 li { i.no { "×" } (words.unreached) } li { i.old { "?" } (words.unknown) }
-                @if map.cells.values().any(|cell| *cell == Cell::Unmeasured) {
+                @if map.is_partly_unmeasured() {
                     li { i { "–" } (view.words().state.unmeasured) }
                 }
             }

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::members::MemberState;
-use super::{Item, Listed, Method, Operation, Span, Whole, count};
+use super::{Item, Listed, Method, Operation, Span, Whole, count, flag};
 use crate::access::{Area, Resource, Right, Verb};
 
 /// Asks for this node's links, and for the link in use with each member.
@@ -205,6 +205,10 @@ pub struct ListReach {
     /// How many members; `None` is 48, and more are not asked at once.
     #[serde(deserialize_with = "count")]
     pub limit: Option<NonZeroU32>,
+    /// Whether these members first connect with each other, where they hold no connection. Without
+    /// that, the path between two such members is `-`.
+    #[serde(deserialize_with = "flag")]
+    pub measure: bool,
 }
 
 impl ListReach {

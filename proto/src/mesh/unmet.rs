@@ -64,7 +64,8 @@ mod tests {
         let mut failed = 0;
         for second in 1..=3_600u32 {
             for on_news in [false, true].repeat(1_000) {
-                failed += u32::from(unmet.take(on_news, Duration::from_secs(second.into())).is_ok());
+                failed +=
+                    u32::from(unmet.take(on_news, Duration::from_secs(second.into())).is_ok());
             }
             assert!(f64::from(failed) < 200.0 + 0.4 * f64::from(second), "{failed} in {second} s");
         }

@@ -32,6 +32,7 @@ texts! {
         matrix: "Round trips", "往返時間";
         caption: "Round trip in ms from the node of the row to the node of the column", "由列節點到欄節點的往返時間（毫秒）";
         from: "from", "自";
+        measure: "Measure all", "全部測量";
         next: "Next", "下一頁";
         first: "From the beginning", "從頭開始";
         fast: "below 1 ms", "未滿 1 ms";
