@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use peerage_proto::access::Caller;
+use peerage_proto::access::{Caller, Resource, decide};
 use peerage_proto::address::Address;
 use peerage_proto::api::links::{
     ConfirmLinks, GetLinks, GetNodeLinks, LinkWish, Links, ListReach, OwnLink, PeerLinks, Reach,
@@ -12,7 +12,7 @@ use peerage_proto::api::links::{
 };
 use peerage_proto::api::members::{Member, MemberState};
 use peerage_proto::api::text::url_encoded;
-use peerage_proto::api::{ApiError, ErrorCode};
+use peerage_proto::api::{ApiError, ErrorCode, Operation};
 use peerage_proto::id::NodeId;
 use peerage_proto::links::{Link, LinkError, Priority, in_order};
 use tokio::time::timeout;
@@ -169,9 +169,16 @@ impl Serve<ListReach> for Agent {
             matches!(caller, Caller::Forwarded(_)) || members.iter().any(|member| member.id == own);
         if has_row && request.measure {
             let alive = members.iter().filter(|it| it.state == MemberState::Alive && !it.is_self);
-            let dials = alive.filter_map(|it| Some(self.node.mesh().connect(it.id.parse().ok()?)));
-            // What is not connected by then is told as not measured.
-            let _ = timeout(MEASURED_WITHIN / 2, join_all(dials)).await;
+            let policy = self.sign_in.rights().policy();
+            let may_see = |member: &&Member| {
+                decide(&policy, caller, ListReach::VERB.on(Resource::Node(&member.id))).allows()
+            };
+            let dials = alive
+                .filter(may_see)
+                .filter_map(|it| Some(self.node.mesh().connect(it.id.parse().ok()?)));
+            // What is not connected by then is told as not measured. The members are asked in up to
+            // two groups, and all must answer within two seconds.
+            let _ = timeout(MEASURED_WITHIN / 3, join_all(dials)).await;
             members = listed();
         }
         let to = |member: &Member| Reached {

@@ -253,7 +253,7 @@ impl ReplicaHandle {
         Closed(self.closed.clone())
     }
 
-    /// Pushes the writes that wait for more writes, because the node is about to stop.
+    /// Pushes the changes that wait for more, and all later ones at once: the node is about to stop.
     pub async fn flush(&self) {
         let (reply, flushed) = oneshot::channel();
         // A task that has ended pushes nothing any more.

@@ -269,6 +269,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                 desk.answer_after_commit(acknowledgement(reply, is_proven));
             }
             Request::Flush { reply } => {
+                self.bundle.0.end_waiting();
                 self.push_bundle();
                 let _ = reply.send(());
             }
@@ -315,17 +316,18 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             true => Views::of(replica),
             false => self.views.borrow().after(replica, changed),
         };
-        self.publish(views);
-        let floor = self.desk.replica().stored_floor().mark().id;
-        if floor != self.bundle.1 {
+        let floor = replica.stored_floor().mark().id;
+        // What waits leaves before the views change: a member that this commit removes is sent the
+        // first push after that, which must have its removal.
+        if !ask.is_empty() || floor != self.bundle.1 {
             self.push_bundle();
             self.bundle.1 = floor;
         }
+        self.publish(views);
         self.bundle.0.add(self.desk.replica().node_id(), push);
         if ask.is_empty() {
             self.push_what_is_due();
         } else {
-            // Changes leave in their order, and one that asks for a receipt does not wait.
             self.push_bundle();
             self.outlet.push(&ask, true, floor);
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use axum::extract::Query;
-use axum::response::Response;
+use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_proto::api::links::{ListReach, Reach, Reached};
 use peerage_proto::api::members::{Member, MemberState};
@@ -88,6 +88,11 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
     let limit = NonZeroU32::new(SHOWN);
     let asked =
         view.ask(ListReach { after: wanted.after.clone(), limit, measure: wanted.measure }).await;
+    if wanted.measure && asked.is_ok() {
+        // The connections stand now. An open page loads its address again and again.
+        let page = format!("{}?after={}", Tab::Reachability.path(), url_encoded(&after, false));
+        return Redirect::to(&page).into_response();
+    }
     let rows = match asked.and_then(|rows| Ok((rows.all(), view.sight()?))) {
         Ok((rows, sight)) => rows.into_iter().filter(|row| sight.shows(row)).collect::<Vec<_>>(),
         Err(error) => return view.failed(&error),

@@ -36,6 +36,8 @@ pub struct Bundle {
     has_company: bool,
     /// How long after a push the next one waits.
     wait: Duration,
+    /// Whether the node is about to stop.
+    is_stopping: bool,
 }
 
 #[derive(Debug, Default)]
@@ -80,6 +82,11 @@ impl Bundle {
         self.has_company = true;
     }
 
+    /// The node is about to stop: from now on nothing waits.
+    pub fn end_waiting(&mut self) {
+        self.is_stopping = true;
+    }
+
     /// Takes in what the node `me` is to push of one commit.
     pub fn add(&mut self, me: NodeId, changes: Vec<SignedChange>) {
         let (own, passed_on) = changes.into_iter().partition(|it| it.dot.writer.node == me);
@@ -91,8 +98,8 @@ impl Bundle {
     /// of the Data Center, such as its members, never waits.
     pub fn due(&self) -> Option<Duration> {
         let may_wait = self.has_company && !self.own.changes.iter().any(|it| it.path.is_reserved());
-        let own = self.own.due(may_wait.then_some(self.wait));
-        own.into_iter().chain(self.passed_on.due(Some(self.wait))).min()
+        let wait = (!self.is_stopping).then_some(self.wait);
+        self.own.due(wait.filter(|_| may_wait)).into_iter().chain(self.passed_on.due(wait)).min()
     }
 
     /// The changes to be pushed now. `key` is that of this node.
@@ -160,6 +167,8 @@ mod tests {
         bundle.take(&me, MS);
         changes[1..].iter().for_each(|change| bundle.add(me.node_id(), vec![change.clone()]));
         assert_eq!(bundle.due(), Some((1 + WAIT_COMMITS) * MS));
+        bundle.end_waiting();
+        assert_eq!(bundle.due(), Some(Duration::ZERO));
         let sent = bundle.take(&me, MS);
         assert!(sent.iter().map(SignedChange::bytes).eq(changes[1..].iter().map(|it| it.bytes())));
     }

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use peerage_tests::process::{cpu_seconds, network_bytes, network_packets, rss_bytes};
+use peerage_tests::process::{cpu_seconds, network_bytes, network_packets, own_bytes, rss_bytes};
 
 use crate::side::{Side, all_present};
 use peerage_tests::comparison::{Figures, Unit};
@@ -20,6 +20,7 @@ pub(crate) fn idle(side: &mut impl Side, runs: usize, figures: &mut Figures) {
     thread::sleep(SETTLE);
     let pids: Vec<_> = (0..side.hosts()).map(|host| side.pid(host)).collect();
     let (mut cpu, mut rss, mut traffic, mut packets) = (vec![], vec![], vec![], vec![]);
+    let mut own = Vec::new();
     for _ in 0..runs {
         let read = |of: fn(u32) -> f64| pids.iter().map(|&pid| of(pid)).sum::<f64>();
         let (cpu_before, traffic_before) = (read(cpu_seconds), read(network_bytes));
@@ -33,9 +34,11 @@ pub(crate) fn idle(side: &mut impl Side, runs: usize, figures: &mut Figures) {
         traffic.push((read(network_bytes) - traffic_before) / per_agent);
         packets.push((read(network_packets) - packets_before) / per_agent);
         rss.push(read(rss_bytes) / pids.len() as f64);
+        own.push(read(own_bytes) / pids.len() as f64);
     }
     figures.add("idle, per agent: CPU", Unit::Percent, cpu);
     figures.add("idle, per agent: memory (RSS)", Unit::Bytes, rss);
+    figures.add("idle, per agent: memory that is in no file", Unit::Bytes, own);
     figures.add("idle, per agent: network, in and out", Unit::BytesPerSecond, traffic);
     figures.add("idle, per agent: packets, in and out", Unit::PerSecond, packets);
 }

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_tests::figures::quantile;
-use peerage_tests::process::{cpu_seconds, rss_bytes};
+use peerage_tests::process::{cpu_seconds, own_bytes, rss_bytes};
 use peerage_tests::table::Table;
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
@@ -107,6 +107,8 @@ fn idle(fleet: &Fleet, window: Duration, cell: &mut impl FnMut(&str, String)) {
     cell("idle: CPU left on the machine", format!("{:.0} %", (1.0 - used / cores) * 100.0));
     cell("idle: sent per agent", format!("{:.1} kB/s", sent / 1e3));
     cell("idle: memory per agent (RSS)", format!("{:.1} MB", quantile(&rss, 0.5) / 1e6));
+    let own: Vec<_> = fleet.iter().map(|agent| own_bytes(agent.pid())).collect();
+    cell("idle: of that in no file", format!("{:.1} MB", quantile(&own, 0.5) / 1e6));
     cell("idle: members called down, none of which was", down.to_string());
 }
 
