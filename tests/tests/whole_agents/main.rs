@@ -8,6 +8,7 @@
 //! - `PEERAGE_SEED=n` replays one world and prints what happened in it.
 //! - `PEERAGE_SEEDS=n` runs so many worlds, from seed 0 on, rather than [`SEEDS`].
 //! - `PEERAGE_SECONDS=n` runs worlds for so long.
+//! - `PEERAGE_SPARSE=1` gives every world seven hosts that keep only some of each other.
 
 mod disk;
 mod entropy;

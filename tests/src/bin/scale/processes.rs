@@ -144,9 +144,9 @@ fn until_all_see_all(fleet: &Fleet, started: Instant) -> Duration {
 /// them were, counted from `started` on.
 fn until_all(fleet: &Fleet, started: Instant, right: impl Fn(&Agent) -> bool) -> Duration {
     let mut waiting: Vec<&Agent> = fleet.iter().collect();
-    let (size, mut half) = (waiting.len(), None);
+    let (size, mut half, begun) = (waiting.len(), None, Instant::now());
     while !waiting.is_empty() {
-        if started.elapsed() > GIVE_UP {
+        if begun.elapsed() > GIVE_UP {
             let agent = waiting[0];
             panic!(
                 "{} of {size} never got there; {}: {}",

@@ -131,7 +131,8 @@ impl World<'_> {
     /// the only place outside memory that any of them touches.
     pub(crate) fn run(seed: u64, flaw: Option<Flaw>, backups: &Path) -> Outcome {
         let mut dice = Dice::new(seed);
-        let members = dice.between(HOSTS.0, HOSTS.1) as usize;
+        let is_sparse = std::env::var_os("PEERAGE_SPARSE").is_some();
+        let members = dice.between(if is_sparse { HOSTS.1 } else { HOSTS.0 }, HOSTS.1) as usize;
         let air = Air::new(Dice::new(dice.draw()));
         let mut sim = turmoil::Builder::new()
             .rng_seed(dice.draw())
@@ -143,7 +144,7 @@ impl World<'_> {
             .build();
         let skew_ms = *dice.pick(&SKEWS_MS).expect("there are three");
         // In every second world, six members and more keep only some of each other.
-        let connections = if seed % 2 == 1 { KEPT_MIN } else { KEPT_MAX };
+        let connections = if is_sparse || seed % 2 == 1 { KEPT_MIN } else { KEPT_MAX };
         let hosts: Vec<_> = (0..=members)
             .map(|number| {
                 let skew_ms = skew(&mut dice, skew_ms);
