@@ -181,7 +181,9 @@ impl Overlay {
         } else if before == Presence::Away {
             self.offer(seat);
         }
-        if self.seats.binary_search(&seat).is_ok() {
+        // A member that has come since the list was made is a neighbour, and not on the list yet.
+        let is_neighbour = self.neighbours.iter().any(|pair| pair.contains(&Some(seat)));
+        if is_neighbour || self.seats.binary_search(&seat).is_ok() {
             let due = if presence == Presence::Away { Due::Search } else { Due::List };
             self.due = self.due.max(due);
         }
