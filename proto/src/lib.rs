@@ -20,6 +20,7 @@ pub mod departure;
 pub mod door;
 pub mod guests;
 pub mod hands;
+pub mod hash;
 pub mod id;
 pub mod identity;
 pub mod invitation;

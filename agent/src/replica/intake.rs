@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use peerage_proto::allowance::{Allowance, Bucket};
 use peerage_proto::id::NodeId;
-use peerage_proto::replica::sync::verified;
-use peerage_proto::replica::{Dot, Glance, Replica, SignedChange};
+use peerage_proto::replica::sync::{verified, verified_after};
+use peerage_proto::replica::{Checked, Dot, Glance, Replica, SignedChange};
 use serde_bytes::ByteBuf;
 use tokio::sync::Semaphore;
 use tokio::task::{spawn_blocking, yield_now};
@@ -41,6 +41,8 @@ pub(super) struct Intake {
     /// waits for more than one chunk of each other one. Bounded by the roster.
     peers: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<Bucket>>>>,
     place: Semaphore,
+    /// The signatures of the latest small frames, whichever peer brought them.
+    checked: Mutex<Checked>,
 }
 
 /// What a peer brought.
@@ -54,7 +56,7 @@ pub(super) struct Brought {
 
 impl Intake {
     pub(super) fn new(clock: Clock) -> Self {
-        Self { clock, peers: Mutex::default(), place: Semaphore::new(1) }
+        Self { clock, peers: Mutex::default(), place: Semaphore::new(1), checked: Mutex::default() }
     }
 
     fn of(&self, peer: NodeId) -> Arc<tokio::sync::Mutex<Bucket>> {
@@ -117,7 +119,8 @@ impl ReplicaHandle {
         let mut bucket = bucket.lock().await;
         let is_sparing = self.intake.admit(&mut bucket, changes.len()).await;
         if is_sparing && changes.len() <= FEW {
-            let new = verified(changes)?;
+            let mut checked = self.intake.checked.lock().unwrap_or_else(PoisonError::into_inner);
+            let new = verified_after(&changes, &mut checked)?;
             return Ok(Brought { dots: new.iter().map(|change| change.dot).collect(), new });
         }
         let look_up = move |replica: &Replica| {

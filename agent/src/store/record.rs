@@ -19,9 +19,9 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use peerage_proto::hash::sha256;
 use peerage_proto::id::NodeId;
 use peerage_proto::replica::{Dot, StoreOp, Writer};
-use sha2::{Digest, Sha256};
 
 use super::header::FORMAT;
 use super::{StoreError, Write};
@@ -284,13 +284,11 @@ pub(super) type Value = Arc<[u8]>;
 
 fn head_sum(at: u64, fixed: &[u8], key: &[u8]) -> [u8; 8] {
     // The checksum covers the format, so that a record of one format is no record of another.
-    let format_and_place = [&FORMAT.to_be_bytes()[..], &at.to_be_bytes()].concat();
-    let hash = Sha256::new().chain_update(format_and_place).chain_update(fixed).chain_update(key);
-    array(&hash.finalize()[..8])
+    array(&sha256(&[&FORMAT.to_be_bytes(), &at.to_be_bytes(), fixed, key])[..8])
 }
 
 fn sum(bytes: &[u8]) -> [u8; 8] {
-    array(&Sha256::digest(bytes)[..8])
+    array(&sha256(&[bytes])[..8])
 }
 
 fn writer_key(writer: Writer) -> Vec<u8> {

@@ -30,7 +30,6 @@ use std::{fmt, mem};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_bytes::{ByteArray, ByteBuf, Bytes};
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 
 use super::FIELDS_MAX;
 use super::commit::CommitRange;
@@ -39,13 +38,15 @@ use super::recent::Recent;
 use super::small_map::{SmallMap, SmallSet};
 use super::vector::{Dot, SEQ_MAX, Writer};
 use crate::codec::{self, DecodeError};
+use crate::hash::sha256;
 use crate::id::DataCenterId;
 use crate::identity::{BadSignature, Keypair, SIGNATURE_LEN};
 use crate::time::Hlc;
 
 pub use glance::Glance;
 pub use signing::Checked;
-use signing::{Hash, PATH_BYTES_MAX, SIGNED_TOGETHER_MAX, Signature};
+pub(super) use signing::SIGNED_TOGETHER_MAX;
+use signing::{Hash, PATH_BYTES_MAX, Signature};
 pub(super) use testimony::{QUOTED, TWICE};
 pub use trial::{TRIAL_MAX, Trial};
 
@@ -408,7 +409,7 @@ impl SignedChange {
                 .is_none_or(|(value, bytes)| codec::is_form_of(value, bytes))
         };
         // The rest of the bytes has one form only.
-        let is_same = codec::encode(&change) == envelope.body
+        let is_same = codec::is_form_of(&change, envelope.body)
             && change.apart.keys().zip(values).all(is_as_ours);
         let signature = envelope.signature.into();
         let bytes = (!is_same).then(|| bytes.into());
@@ -520,8 +521,8 @@ impl SignedChange {
     /// As [`mark`](Self::mark), with a salt: who does not know the salt cannot make two changes that have
     /// the same number.
     pub(super) fn salted_mark(&self, salt: u64) -> u64 {
-        let hash = Sha256::new().chain_update(salt.to_be_bytes()).chain_update(*self.hash());
-        u64::from_be_bytes(*hash.finalize().first_chunk().expect("it has 32 bytes"))
+        let hash = sha256(&[&salt.to_be_bytes(), &*self.hash()]);
+        u64::from_be_bytes(*hash.first_chunk().expect("it has 32 bytes"))
     }
 
     /// What is to be kept of the change when it is forgotten.
@@ -745,7 +746,7 @@ fn saw_what_it_could(change: &Change) -> bool {
 /// The hash of a body: a leaf of the tree that is signed. RFC 6962 begins it so, and no other node of
 /// the tree.
 fn body_hash(body: &[u8]) -> Hash {
-    Sha256::new().chain_update([0]).chain_update(body).finalize().into()
+    sha256(&[&[0], body])
 }
 
 fn short(hash: &Hash) -> ChangeHash {
@@ -753,7 +754,7 @@ fn short(hash: &Hash) -> ChangeHash {
 }
 
 fn hash(value: &[u8]) -> ByteArray<32> {
-    ByteArray::new(Sha256::digest(value).into())
+    ByteArray::new(sha256(&[value]))
 }
 
 /// How many bytes a change saves that leaves out a value of this length: the value and its head,

@@ -329,9 +329,18 @@ pub fn chunks(changes: &[SignedChange]) -> impl Iterator<Item = Vec<ByteBuf>> {
 /// # Errors
 /// [`ChangeError`]: the sender is broken or lies, and nothing of the frame is taken.
 pub fn verified(changes: Vec<ByteBuf>) -> Result<Vec<SignedChange>, ChangeError> {
-    let mut checked = Checked::default();
-    let mut verify = |bytes: ByteBuf| SignedChange::verify_next(&bytes, &mut checked);
-    changes.into_iter().map(&mut verify).collect()
+    verified_after(&changes, &mut Checked::default())
+}
+
+/// As [`verified`], where other frames were checked before: they may have had the same signatures.
+///
+/// # Errors
+/// As [`verified`].
+pub fn verified_after(
+    changes: &[ByteBuf],
+    checked: &mut Checked,
+) -> Result<Vec<SignedChange>, ChangeError> {
+    changes.iter().map(|bytes| SignedChange::verify_next(bytes, checked)).collect()
 }
 
 /// The members to which a node pushes a change, and whether they are to pass it on.

@@ -8,10 +8,10 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use super::small_map::{Iter, SmallMap};
 use crate::codec;
+use crate::hash::sha256;
 use crate::id::NodeId;
 
 /// The highest sequence number that a node accepts. A writer that makes a million changes a second
@@ -133,7 +133,7 @@ pub(super) fn digest<T: Serialize>(value: &T) -> String {
 
 /// The first eight bytes of the SHA-256 of a value's binary form.
 pub(super) fn hash<T: Serialize>(value: &T) -> [u8; 8] {
-    *Sha256::digest(codec::encode(value)).first_chunk().expect("a SHA-256 has 32 bytes")
+    *sha256(&[&codec::encode(value)]).first_chunk().expect("a SHA-256 has 32 bytes")
 }
 
 impl From<Vec<(Writer, u64)>> for Vector {

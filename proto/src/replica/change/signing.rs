@@ -5,22 +5,28 @@
 //! change brings the hashes that lead from its own to the root (the audit path, section 2.1.1). So
 //! it can be checked, kept and passed on without the others.
 
+use std::collections::VecDeque;
+
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_bytes::{ByteArray, ByteBuf};
-use sha2::{Digest, Sha256};
 
 use crate::codec;
+use crate::hash::sha256;
 use crate::id::DataCenterId;
 use crate::identity::{BadSignature, Domain, Keypair, SIGNATURE_LEN};
 use crate::replica::vector::Dot;
 
 /// How many changes one signature covers at most. Each of them is longer by 32 bytes for every time
 /// that this doubles.
-pub(super) const SIGNED_TOGETHER_MAX: usize = 64;
+pub(in crate::replica) const SIGNED_TOGETHER_MAX: usize = 64;
 
 /// How many hashes an audit path has at most, and how many bytes.
 const DEPTH_MAX: usize = SIGNED_TOGETHER_MAX.ilog2() as usize;
 pub(super) const PATH_BYTES_MAX: usize = 32 * DEPTH_MAX;
+
+/// How many signatures [`Checked`] keeps in mind. Several members pass on the same change, each a
+/// moment after the other.
+const CLAIMS_MAX: usize = 32;
 
 /// A SHA-256.
 pub(super) type Hash = [u8; 32];
@@ -107,11 +113,12 @@ impl Signature {
         let (index, count, path) = self.place();
         let first = Dot { seq: dot.seq.checked_sub(index.into()).ok_or(BadSignature)?, ..*dot };
         let root = checked.climb(index.into(), count.into(), *body, path);
-        let claim = (datacenter, first, count, root, self.bytes);
-        if checked.claim != Some(claim) {
+        let claim = (root, datacenter, first, count, self.bytes);
+        if !checked.claims.contains(&claim) {
             let signed = signed(datacenter, &first, count, &root);
             dot.writer.node.verify(Domain::Change, &signed, &self.bytes)?;
-            checked.claim = Some(claim);
+            checked.claims.truncate(CLAIMS_MAX - 1);
+            checked.claims.push_front(claim);
         }
         Ok(())
     }
@@ -133,12 +140,12 @@ impl<'de> Deserialize<'de> for Signature {
     }
 }
 
-/// What was worked out for the change that was checked last. The next change often has the same signature, and most of
-/// the same way to the root.
+/// What was worked out for the changes that were checked last. The next change often has the same
+/// signature, and most of the same way to the root.
 #[derive(Debug, Default)]
 pub struct Checked {
-    /// The last signature that held, behind all that it covers.
-    claim: Option<(DataCenterId, Dot, u8, Hash, [u8; SIGNATURE_LEN])>,
+    /// The last signatures that held, each behind all that it covers; the latest first.
+    claims: VecDeque<(Hash, DataCenterId, Dot, u8, [u8; SIGNATURE_LEN])>,
     /// For each length of an audit path, the last node at its end: its left and its right child, and its hash.
     nodes: [Option<[Hash; 3]>; DEPTH_MAX],
 }
@@ -164,7 +171,7 @@ fn signed(datacenter: DataCenterId, first: &Dot, count: u8, root: &Hash) -> Vec<
 }
 
 fn node(left: &Hash, right: &Hash) -> Hash {
-    Sha256::new().chain_update([1]).chain_update(left).chain_update(right).finalize().into()
+    sha256(&[&[1], left, right])
 }
 
 /// How many of `count` leaves are left of the root: the largest power of two below `count`.
@@ -239,6 +246,21 @@ mod tests {
                 .check(DataCenterId([8; 16]), &first(&key), &bodies[0], &mut checked)
                 .is_err()
         );
+    }
+
+    #[test]
+    fn the_latest_signatures_are_kept_in_mind_and_no_wrong_one() {
+        let (key, mut checked) = (Keypair::from_seed([1; 32]), Checked::default());
+        let signed = |n: u8| Signature::of_all(&key, DC, &first(&key), &[[n; 32]]).remove(0);
+        for n in [1, 2, 1, 2] {
+            assert_eq!(signed(n).check(DC, &first(&key), &[n; 32], &mut checked), Ok(()));
+            assert!(signed(n + 1).check(DC, &first(&key), &[n; 32], &mut checked).is_err());
+        }
+        assert_eq!(checked.claims.len(), 2, "each was verified once");
+        for n in 3..100 {
+            assert_eq!(signed(n).check(DC, &first(&key), &[n; 32], &mut checked), Ok(()));
+        }
+        assert_eq!(checked.claims.len(), CLAIMS_MAX);
     }
 
     #[test]
