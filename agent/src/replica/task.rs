@@ -418,7 +418,7 @@ fn progress(replica: &Replica) -> Progress {
 mod tests {
     use peerage_proto::id::{DataCenterId, NodeId};
     use peerage_proto::identity::Keypair;
-    use peerage_proto::replica::Limits;
+    use peerage_proto::replica::{Edit, Limits, Path};
     use peerage_proto::roster::{NodeName, Roster, member_path};
 
     use super::*;
@@ -478,5 +478,94 @@ mod tests {
         let nothing = replica.transact(actor(), false, |_, _| Ok::<_, ()>((7, Edits::new()))).await;
         let (answer, acknowledged) = nothing.unwrap();
         assert!(answer == 7 && acknowledged.written.is_empty() && !views.has_changed().unwrap());
+    }
+
+    /// A disk on which each commit takes so long that bundles wait for their longest time.
+    struct Slow;
+
+    impl Disk for Slow {
+        async fn commit(&self, _: &Commit) -> Result<(), Arc<str>> {
+            sleep(Duration::from_millis(50)).await;
+            Ok(())
+        }
+
+        async fn reload(&self) -> Result<Replica, Arc<str>> {
+            Err("nothing was kept".into())
+        }
+    }
+
+    /// The paths of each push, and how many members the views showed then.
+    type Pushed = (Vec<String>, usize);
+
+    struct Recorder(watch::Receiver<Views>, mpsc::UnboundedSender<Pushed>);
+
+    impl Outlet for Recorder {
+        fn push(&mut self, changes: &[SignedChange], _: bool, _: u64) {
+            let paths = changes.iter().map(|change| change.path.to_string()).collect();
+            let _ = self.1.send((paths, self.0.borrow().roster.current().count()));
+        }
+
+        fn tell(&mut self, _: &[SignedChange]) {}
+
+        fn tell_ended(&mut self, _: &[SignedChange]) {}
+    }
+
+    async fn write(replica: &ReplicaHandle, receipt: bool, edit: fn(&Roster) -> (Path, Edit)) {
+        let decide = move |_: &Replica, views: &Views| Ok::<_, ()>(((), vec![edit(&views.roster)]));
+        replica.transact(actor(), receipt, decide).await.unwrap();
+    }
+
+    const OTHER: NodeId = NodeId([2; 32]);
+
+    /// A node with one other member, whose write of `x/waits` waits in a bundle.
+    async fn with_a_bundle() -> (ReplicaHandle, mpsc::UnboundedReceiver<Pushed>) {
+        let key = Keypair::from_seed([1; 32]);
+        let replica = Replica::new(DataCenterId([1; 16]), key, Limits::default());
+        let (record, mut pushes) = mpsc::unbounded_channel();
+        let (outlet, clock) = (|views| Recorder(views, record), Clock::start_at(1_000_000));
+        let (task, replica) =
+            ReplicaTask::new(replica, Arc::new(Slow), outlet, Arc::default(), clock);
+        tokio::spawn(task.run());
+        write(&replica, false, |roster| {
+            (member_path(&OTHER), roster.admission(&OTHER, &"pve-2".parse().unwrap(), &[], None, 1))
+        })
+        .await;
+        assert_eq!(pushes.try_recv().unwrap().1, 1);
+        let push =
+            Push { floor: replica.read(|it| it.floor().mark().id).await.unwrap(), receipt: false };
+        replica.merge_pushed(Vec::new(), false, push).await.unwrap();
+        write(&replica, false, |_| {
+            let set = [("f".parse().unwrap(), 1.into())].into();
+            ("x/waits".parse().unwrap(), Edit { set, ..Edit::default() })
+        })
+        .await;
+        assert!(pushes.try_recv().is_err(), "it waits");
+        (replica, pushes)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_bundle_leaves_by_itself_and_at_once_when_the_node_stops() {
+        let (_replica, mut pushes) = with_a_bundle().await;
+        let pushed = timeout(Duration::from_millis(500), pushes.recv()).await;
+        assert_eq!(pushed.unwrap().unwrap().0, ["x/waits"]);
+
+        let (replica, mut pushes) = with_a_bundle().await;
+        replica.flush().await;
+        assert_eq!(pushes.try_recv().unwrap().0, ["x/waits"]);
+    }
+
+    /// A member that is out gets one more push, and no further one.
+    #[tokio::test(start_paused = true)]
+    async fn the_first_push_without_a_member_has_its_removal_also_where_a_bundle_waited() {
+        for receipt in [false, true] {
+            let (replica, mut pushes) = with_a_bundle().await;
+            let removal = |roster: &Roster| {
+                (member_path(&OTHER), roster.removal(Keypair::from_seed([1; 32]).node_id(), 2))
+            };
+            write(&replica, receipt, removal).await;
+            let mut pushed = std::iter::from_fn(|| pushes.try_recv().ok());
+            let (paths, _) = pushed.find(|(_, members)| *members == 0).expect("it is out");
+            assert!(paths.contains(&member_path(&OTHER).to_string()), "{paths:?}");
+        }
     }
 }

@@ -939,7 +939,10 @@ fn is_seen(vector: &Vector, floor: &Floor, dot: &Dot) -> bool {
 /// The commit that must be complete before a change is told. None where the change was written
 /// alone, or ends something, such as the removal of a member: that counts at once.
 fn waits_for(change: &Change) -> Option<CommitRange> {
-    let is_final = change.path.is_reserved()
-        && ENDING_FIELDS.iter().any(|field| change.set.contains_key(*field));
-    change.commit.filter(|_| !is_final)
+    change.commit.filter(|_| !ends_something(change))
+}
+
+/// Whether a change ends a membership, an invitation, or another record of the Data Center.
+fn ends_something(change: &Change) -> bool {
+    change.path.is_reserved() && ENDING_FIELDS.iter().any(|field| change.set.contains_key(*field))
 }

@@ -12,19 +12,22 @@ use std::time::Duration;
 
 use crate::id::NodeId;
 use crate::identity::Keypair;
-use crate::replica::SignedChange;
-use crate::replica::change::signed_anew;
+use crate::replica::change::{SIGNED_TOGETHER_MAX, signed_anew};
+use crate::replica::{SignedChange, ends_something};
 
 /// How long changes wait after a push: so many times as long as commits lately took, and at most.
 /// Commits take long where the host is busy. After a second, other nodes would ask for the changes.
 const WAIT_COMMITS: u32 = 16;
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
+/// The same for this node's own changes, where its last push was of several commits: waiting has paid.
+/// Changes that are passed on never wait so long, since they wait on every node on their way.
+const BUSY_WAIT_COMMITS: u32 = 48;
+
 /// One commit counts for this part of the mean (as in RFC 6298).
 const SMOOTHING: u32 = 8;
 
-/// From how many changes or bytes on a bundle leaves at once: one signature covers no more changes.
-const CHANGES_MAX: usize = 64;
+/// A bundle leaves at once when it has so many bytes, or as many changes as one signature covers.
 const BYTES_MAX: usize = 64 * 1024;
 
 /// The changes that are on this node's disk, and not pushed yet. Times are on the monotonic clock.
@@ -34,8 +37,10 @@ pub struct Bundle {
     passed_on: Waiting,
     /// Whether changes of other nodes came since this node pushed its own.
     has_company: bool,
-    /// How long after a push the next one waits.
-    wait: Duration,
+    /// Whether the last push of this node's own changes was of several commits.
+    is_busy: bool,
+    /// How long commits lately took.
+    commit: Duration,
     /// Whether the node is about to stop.
     is_stopping: bool,
 }
@@ -56,7 +61,7 @@ impl Waiting {
     }
 
     fn due(&self, wait: Option<Duration>) -> Option<Duration> {
-        let has_room = self.changes.len() < CHANGES_MAX
+        let has_room = self.changes.len() < SIGNED_TOGETHER_MAX
             && self.changes.iter().map(SignedChange::size_bytes).sum::<usize>() < BYTES_MAX;
         let due = self.pushed.zip(wait).filter(|_| has_room).map(|(pushed, wait)| pushed + wait);
         (!self.changes.is_empty()).then_some(due.unwrap_or_default())
@@ -73,8 +78,9 @@ impl Waiting {
 impl Bundle {
     /// A commit took so long.
     pub fn note_commit(&mut self, took: Duration) {
-        let wait = (took * WAIT_COMMITS).min(2 * WAIT_MAX);
-        self.wait = ((self.wait * (SMOOTHING - 1) + wait) / SMOOTHING).min(WAIT_MAX);
+        let longest = WAIT_MAX / WAIT_COMMITS;
+        let sum = self.commit * (SMOOTHING - 1) + took.min(2 * longest);
+        self.commit = (sum / SMOOTHING).min(longest);
     }
 
     /// Another node pushed changes.
@@ -95,17 +101,25 @@ impl Bundle {
     }
 
     /// When the bundle is to leave; none while it is empty. What this node writes into the records
-    /// of the Data Center, such as its members, never waits.
+    /// of the Data Center, such as its members, never waits; nor does a removal of a member.
     pub fn due(&self) -> Option<Duration> {
-        let may_wait = self.has_company && !self.own.changes.iter().any(|it| it.path.is_reserved());
-        let wait = (!self.is_stopping).then_some(self.wait);
-        self.own.due(wait.filter(|_| may_wait)).into_iter().chain(self.passed_on.due(wait)).min()
+        let wait = |commits, waits: bool| {
+            (waits && !self.is_stopping).then(|| (self.commit * commits).min(WAIT_MAX))
+        };
+        let is_plain = !self.own.changes.iter().any(|it| it.path.is_reserved());
+        let commits = if self.is_busy { BUSY_WAIT_COMMITS } else { WAIT_COMMITS };
+        let own = self.own.due(wait(commits, self.has_company && is_plain));
+        let ends = self.passed_on.changes.iter().any(|it| ends_something(it));
+        own.into_iter().chain(self.passed_on.due(wait(WAIT_COMMITS, !ends))).min()
     }
 
     /// The changes to be pushed now. `key` is that of this node.
     pub(super) fn take(&mut self, key: &Keypair, now: Duration) -> Vec<SignedChange> {
         let (commits, mut own) = (self.own.commits, self.own.take(now));
         self.has_company &= commits == 0;
+        if commits > 0 {
+            self.is_busy = commits > 1;
+        }
         if commits > 1 {
             own = signed_anew(&own, key);
         }
@@ -117,7 +131,7 @@ impl Bundle {
 mod tests {
     use super::*;
     use crate::id::DataCenterId;
-    use crate::replica::{Actor, Edit, Limits, Replica};
+    use crate::replica::{Actor, Edit, Limits, Path, Replica};
     use crate::time::Now;
 
     const MS: Duration = Duration::from_millis(1);
@@ -140,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_write_waits_only_soon_after_a_push_and_while_others_write_too() {
-        let (mut bundle, changes) = (Bundle::default(), written(CHANGES_MAX + 1));
+        let (mut bundle, changes) = (Bundle::default(), written(SIGNED_TOGETHER_MAX + 1));
         bundle.note_commit(SMOOTHING * MS);
         bundle.note_company();
         assert_eq!(bundle.due(), None);
@@ -158,6 +172,19 @@ mod tests {
     }
 
     #[test]
+    fn a_write_waits_longer_only_while_pushes_are_of_several_commits() {
+        for (commits, waits) in [(1, WAIT_COMMITS), (2, BUSY_WAIT_COMMITS)] {
+            let (mut bundle, changes) = (Bundle::default(), written(3));
+            bundle.note_commit(SMOOTHING * MS);
+            changes[..commits].iter().for_each(|it| bundle.add(key().node_id(), vec![it.clone()]));
+            bundle.take(&key(), MS);
+            bundle.note_company();
+            bundle.add(key().node_id(), changes[2..].to_vec());
+            assert_eq!(bundle.due(), Some((1 + waits) * MS));
+        }
+    }
+
+    #[test]
     fn changes_of_others_wait_soon_after_a_push_and_keep_their_signatures() {
         let (mut bundle, changes, me) =
             (Bundle::default(), written(3), Keypair::from_seed([2; 32]));
@@ -171,6 +198,20 @@ mod tests {
         assert_eq!(bundle.due(), Some(Duration::ZERO));
         let sent = bundle.take(&me, MS);
         assert!(sent.iter().map(SignedChange::bytes).eq(changes[1..].iter().map(|it| it.bytes())));
+    }
+
+    #[test]
+    fn a_removal_of_a_member_is_passed_on_at_once() {
+        let (mut bundle, me) = (Bundle::default(), Keypair::from_seed([2; 32]));
+        bundle.note_commit(SMOOTHING * MS);
+        bundle.add(me.node_id(), written(1));
+        bundle.take(&me, MS);
+        let mut replica = Replica::new(DataCenterId([1; 16]), key(), Limits::default());
+        let edit = Edit { set: [("removed".parse().unwrap(), 1.into())].into(), ..Edit::default() };
+        let (path, now) = (Path::of_member(&me.node_id()), Now { mono: MS, wall_ms: 1_000 });
+        let removal = replica.write(&path, edit, Actor::agent(), 1, now).unwrap().0.change;
+        bundle.add(me.node_id(), Vec::from_iter(removal));
+        assert_eq!(bundle.due(), Some(Duration::ZERO));
     }
 
     #[test]
