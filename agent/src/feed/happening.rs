@@ -160,9 +160,8 @@ impl Happening {
         Self { kind: "settings", node: Some(on), message, data }
     }
 
-    /// A change of the settings.
-    pub fn of_change(change: &SignedChange, roster: &Roster) -> Self {
-        let on = roster.name_of(&change.dot.writer.node);
+    /// A change of the settings, which was written `on` the node of that name.
+    pub fn of_change(change: &SignedChange, on: String) -> Self {
         let who = &change.actor.who;
         let touched = change.set.keys().chain(&change.unset).map(|field| field.as_str());
         let touched = touched.take(FIELDS_TOLD).collect::<Vec<_>>();

@@ -5,4 +5,4 @@ mod happening;
 mod ring;
 
 pub use happening::{Happening, reason};
-pub use ring::{Feed, Following, Next, NoPlace, Numbered};
+pub use ring::{Feed, Following, Held, LAZY_BYTES_MAX, Next, NoPlace, Numbered};

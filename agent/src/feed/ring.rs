@@ -6,7 +6,8 @@
 //! what the ring has.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::ops::Deref;
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use peerage_proto::api::events::Gap;
 use tokio::sync::{mpsc, watch};
@@ -16,6 +17,9 @@ const RING_MAX: usize = 4096;
 
 /// How many bytes of things the ring keeps; one that is larger alone is kept alone.
 const RING_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// How many bytes a thing counts for that is made when it is read.
+pub const LAZY_BYTES_MAX: usize = RING_BYTES_MAX / RING_MAX;
 
 /// How many things wait in a follower's own queue. The bounds of the ring do not count them.
 const FOLLOWER_QUEUE_MAX: usize = 1;
@@ -54,9 +58,36 @@ pub struct Following<T> {
 #[error("{0:?} is no place in a stream: it is told as the id of its events, such as 7-120")]
 pub struct NoPlace(pub String);
 
+/// A thing in the ring.
+pub enum Held<T> {
+    /// It is there.
+    Made(T),
+    /// It is made when somebody first reads it.
+    Lazy(LazyLock<T, Box<dyn FnOnce() -> T + Send>>),
+}
+
+impl<T> Held<T> {
+    /// A thing that is made when somebody first reads it. `make` holds at most [`LAZY_BYTES_MAX`], and
+    /// so does the thing.
+    pub fn lazy(make: impl FnOnce() -> T + Send + 'static) -> Self {
+        Self::Lazy(LazyLock::new(Box::new(make)))
+    }
+}
+
+impl<T> Deref for Held<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        match self {
+            Self::Made(thing) => thing,
+            Self::Lazy(thing) => thing,
+        }
+    }
+}
+
 struct Ring<T> {
     next: u64,
-    things: VecDeque<(u64, u64, Arc<T>)>,
+    things: VecDeque<(u64, u64, Arc<Held<T>>)>,
     bytes: usize,
 }
 
@@ -98,18 +129,27 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     /// Tells of things that happened at once. All of them are kept until the next are told, however
     /// many they are, so that no follower misses a part of them only since they came together.
     pub fn tell_all(&self, things: impl IntoIterator<Item = T>, at_ms: u64) {
+        self.hold_all(things.into_iter().map(Held::Made), at_ms);
+    }
+
+    /// As [`tell_all`](Self::tell_all), where things may be made only when they are read.
+    pub fn hold_all(&self, things: impl IntoIterator<Item = Held<T>>, at_ms: u64) {
+        let weight = |held: &Held<T>| match held {
+            Held::Made(thing) => (self.weight)(thing),
+            Held::Lazy(_) => LAZY_BYTES_MAX,
+        };
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let first = ring.next;
         for thing in things {
             let number = ring.next;
             ring.next += 1;
-            ring.bytes += (self.weight)(&thing);
+            ring.bytes += weight(&thing);
             ring.things.push_back((number, at_ms, Arc::new(thing)));
         }
         while ring.oldest() < first && (ring.things.len() > RING_MAX || ring.bytes > RING_BYTES_MAX)
         {
             let Some((_, _, oldest)) = ring.things.pop_front() else { break };
-            ring.bytes -= (self.weight)(&oldest);
+            ring.bytes -= weight(&oldest);
         }
         let latest = ring.next - 1;
         drop(ring);
@@ -127,7 +167,7 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     }
 
     /// All held things, the latest first. Whoever chooses among them keeps nobody else from the feed.
-    pub fn newest(&self) -> impl Iterator<Item = Numbered<Arc<T>>> + use<T> {
+    pub fn newest(&self) -> impl Iterator<Item = Numbered<Arc<Held<T>>>> + use<T> {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let things: Vec<_> = ring.things.iter().rev().cloned().collect();
         drop(ring);
@@ -264,6 +304,23 @@ mod tests {
         feed.tell(5, 9);
         let five = Numbered { id: "7-5".to_owned(), at_ms: 9, thing: 5 };
         assert_eq!(live.next.recv().await, Some(Next::Thing(five)));
+    }
+
+    #[tokio::test]
+    async fn a_lazy_thing_is_made_once_and_only_for_a_reader() {
+        let (feed, made) = (Feed::new(7, |_| 8), Arc::new(Mutex::new(Vec::new())));
+        let lazy = |n| {
+            let made = made.clone();
+            Held::lazy(move || {
+                made.lock().unwrap().push(n);
+                n
+            })
+        };
+        feed.hold_all((1..=3).map(lazy), 0);
+        for _ in 0..2 {
+            assert_eq!(numbers(feed.follow(Some("7-1"), false).unwrap()).await, [2, 3]);
+        }
+        assert_eq!(*made.lock().unwrap(), [2, 3]);
     }
 
     #[tokio::test]

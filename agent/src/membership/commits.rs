@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use peerage_proto::access::Access;
 use peerage_proto::replica::SignedChange;
+use peerage_proto::roster::Roster;
 use tokio::sync::{Notify, watch};
 
 use super::outbound::MeshOutbox;
-use crate::feed::{Feed, Happening};
+use crate::feed::{Feed, Happening, Held, LAZY_BYTES_MAX};
 use crate::host::clock::Clock;
 use crate::replica::sync::Pusher;
 use crate::replica::{Outlet, Views};
@@ -51,14 +52,17 @@ impl Outlet for Commits {
         let rights = changes.iter().filter(|change| Access::reads(&change.path));
         let rights = rights.filter_map(|c| Happening::of_access(c, &views.access, &views.roster));
         self.happenings.tell_all(rights.collect::<Vec<_>>(), at_ms);
-        let happenings: Vec<_> = match settings().count() {
+        match settings().count() {
             0 => return,
             1..=HAPPENINGS_MAX => {
-                settings().map(|change| Happening::of_change(change, &views.roster)).collect()
+                let happenings = settings().map(|change| happening(change, &views.roster));
+                self.happenings.hold_all(happenings, at_ms);
             }
-            _ => Happening::of_many_changes(settings(), &views.roster),
-        };
-        self.happenings.tell_all(happenings, at_ms);
+            _ => {
+                let sums = Happening::of_many_changes(settings(), &views.roster);
+                self.happenings.tell_all(sums, at_ms);
+            }
+        }
         self.changes.tell_all(settings().cloned(), at_ms);
     }
 
@@ -67,5 +71,15 @@ impl Outlet for Commits {
         let ended = trials.iter().map(|trial| Happening::of_ended_trial(trial, &views.roster));
         self.happenings.tell_all(ended.collect::<Vec<_>>(), at_ms);
         self.changes.tell_all(trials.iter().cloned(), at_ms);
+    }
+}
+
+/// The event of a change. On most nodes nobody reads it, so a small change is put into words only for a
+/// reader.
+fn happening(change: &SignedChange, roster: &Roster) -> Held<Happening> {
+    let (change, on) = (change.clone(), roster.name_of(&change.dot.writer.node));
+    match change.size_bytes() <= LAZY_BYTES_MAX {
+        true => Held::lazy(move || Happening::of_change(&change, on)),
+        false => Held::Made(Happening::of_change(&change, on)),
     }
 }
