@@ -163,10 +163,17 @@ impl Liveness {
     }
 
     /// Another member suspects this one. If it is kept, this node asks it, too. So the suspect can
-    /// object at once, and if its port refuses, this node has evidence of its own.
-    pub(super) fn hear_suspicion(&mut self, node: NodeId) {
-        if self.overlay.kept().has(&node) {
-            self.ask(node);
+    /// object at once, and if its port refuses, this node has evidence of its own. The other watcher
+    /// of the suspect comes to a verdict of its own, since the accuser may be slow, or die.
+    pub(super) fn hear_suspicion(&mut self, node: NodeId, was_watched: bool) {
+        // When a watched member is suspected, the next one is watched: a list of false suspicions
+        // must not make this node doubt the whole ring.
+        match self.overlay.kept().has(&node) {
+            true if was_watched && self.timers.accusations() < pace::CHECKS_MAX => {
+                self.doubt(node, Evidence::Missed);
+            }
+            true => self.ask(node),
+            false => {}
         }
         self.expect_verdict(node);
     }

@@ -177,11 +177,11 @@ impl Liveness {
         if !claim.life.is_credible() {
             return;
         }
+        let Some(seat) = self.table.seat(&node) else { return self.keep_early(from, claim) };
         if claim.state.is_active() {
             self.apply(claim, cause);
             return;
         }
-        let Some(seat) = self.table.seat(&node) else { return };
         let is_active = self.table.state(seat).is_active();
         if is_old || claim.state == State::Left {
             if is_active {
@@ -193,6 +193,30 @@ impl Liveness {
             self.apply(claim.but(State::Suspect), cause);
             if self.table.claim(seat) == Some(claim.but(State::Suspect)) {
                 self.check_verdict(node);
+            }
+        }
+    }
+
+    /// Keeps in mind that a node is alive whose admission may be on its way, until later news say
+    /// otherwise.
+    fn keep_early(&mut self, from: NodeId, claim: Claim) {
+        let is_of_node = |known: &Claim| known.life.node == claim.life.node;
+        self.early.retain(|(heard, _, known)| {
+            self.now < *heard + pace::EARLY_KEPT && !(is_of_node(known) && claim.overrides(known))
+        });
+        if claim.state == State::Alive && !self.early.iter().any(|(.., known)| is_of_node(known)) {
+            self.early.truncate(pace::EARLY_MAX - 1);
+            self.early.push_front((self.now, from, claim));
+        }
+    }
+
+    /// The roster has changed: takes in what was said of its new members before.
+    pub(super) fn hear_early_claims(&mut self) {
+        for (heard, from, claim) in std::mem::take(&mut self.early) {
+            if self.table.seat(&claim.life.node).is_none() {
+                self.early.push_back((heard, from, claim));
+            } else if self.now < heard + pace::EARLY_KEPT && self.table.seat(&from).is_some() {
+                self.apply(claim, Cause::Told(from));
             }
         }
     }

@@ -28,6 +28,7 @@ impl Liveness {
         let restarted = known.is_some_and(|known| known.life.boot != claim.life.boot);
         let is_change = from != claim.state || (restarted && claim.state == State::Alive);
         let why = is_change.then(|| self.why(seat, claim.state, restarted, cause));
+        let was_watched = claim.state == State::Suspect && self.watches(node);
         self.table.put(seat, claim);
         if claim.state != State::Left {
             self.news.is_pressing |= known.is_some() || claim.state != State::Alive;
@@ -45,7 +46,7 @@ impl Liveness {
             self.changed(seat, from, why);
         }
         if let (State::Suspect, Cause::Told(_)) = (claim.state, cause) {
-            self.hear_suspicion(node);
+            self.hear_suspicion(node, was_watched);
         }
         true
     }

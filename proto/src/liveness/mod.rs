@@ -9,7 +9,8 @@
 //! What this module promises:
 //! - Only members that the roster names are heard, asked or spoken of. A removed node stays out,
 //!   whatever others gossip, and every datagram names the peer that it came from as its sender.
-//! - Each member is watched by two others, whatever the number of members.
+//! - Each member is watched by two others, whatever the number of members. Each of the two comes
+//!   to a verdict by itself.
 //! - A member that the roster names is sought until it is met, and a member that is away is sought
 //!   for ever, at a bounded rate: any partition heals by itself (`seeking`).
 //! - A node that was declared down wrongly, or whose disk and boot number were rolled back, comes
@@ -40,7 +41,7 @@ mod tests;
 mod timers;
 mod watch;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -97,6 +98,8 @@ pub struct Liveness {
     life: Life,
     incarnation: Incarnation,
     now: Duration,
+    /// When the roster first named other members.
+    started: Duration,
     rng: StdRng,
     timers: Timers,
     table: Table,
@@ -106,6 +109,8 @@ pub struct Liveness {
     watch: Watch,
     news: News,
     seeking: Seeking,
+    /// What was said of nodes that the roster does not name yet: when, by whom, and what.
+    early: VecDeque<(Duration, NodeId, Claim)>,
     /// Whether this node said goodbye. It is silent from then on.
     gone: bool,
     outputs: Outputs,
@@ -119,6 +124,7 @@ impl Liveness {
             life: Life { node: me, boot: boot.max(BOOT_UNMET + 1), renewal: 0 },
             incarnation: 0,
             now: Duration::ZERO,
+            started: Duration::ZERO,
             rng,
             timers: Timers::default(),
             table: Table::new(me),
@@ -127,6 +133,7 @@ impl Liveness {
             watch: Watch::default(),
             news: News::default(),
             seeking: Seeking::default(),
+            early: VecDeque::new(),
             gone: false,
             outputs: Outputs::default(),
         }
@@ -161,6 +168,7 @@ impl Liveness {
     pub fn members(&mut self, now: Now, ring: Ring) -> Outputs {
         if self.wake(now) {
             if self.table.len() == 1 {
+                self.started = self.now;
                 self.timers.presume_late(pace::health_at_start(ring.ids().len()));
             }
             let queued = self.news.take_queued(&mut self.table);
@@ -172,6 +180,7 @@ impl Liveness {
             }
             self.overlay.members(self.table.ring().clone(), |seat| self.table.presence(seat));
             queued.into_iter().for_each(|node| self.queue(node));
+            self.hear_early_claims();
             self.begin_seeking();
         }
         self.settle()

@@ -137,6 +137,19 @@ const MEMBERS_PER_HEALTH: usize = 16;
 /// Members not met yet are asked this often.
 pub(super) const SEEK_UNKNOWN: Duration = Duration::from_millis(100);
 
+/// A member that has just joined is asked about only after this time: mostly the news of it come
+/// sooner. For as long, a node with many members waits for the call of a kept member with a lower id.
+pub(super) const NEWS_FIRST: Duration = Duration::from_millis(500);
+
+/// How many claims about nodes that the roster does not name yet are kept, and for how long: the news of
+/// a new member may come before its admission.
+pub(super) const EARLY_MAX: usize = 32;
+pub(super) const EARLY_KEPT: Duration = Duration::from_secs(10);
+
+/// For how long after its start a node watches only members that it keeps, while some members are not
+/// met. Its true neighbours may start in a moment, and each member in their place would cost a handshake.
+pub(super) const STARTING: Duration = Duration::from_secs(10);
+
 /// Members that are away are asked this often, in turn, so that any partition heals by itself.
 pub(super) const SEEK_AWAY: Duration = Duration::from_secs(1);
 

@@ -88,11 +88,24 @@ impl Liveness {
     fn seek_kept(&mut self) {
         let (kept, last) = (&self.overlay.kept().members, self.seeking.last_kept);
         let turn = kept.partition_point(|node| *node <= last.unwrap_or(self.life.node));
-        let unmet = kept[turn..].iter().chain(&kept[..turn]).filter(|it| self.claim(it).is_none());
+        let unmet = kept[turn..].iter().chain(&kept[..turn]).filter(|it| self.is_called(it));
         for node in unmet.take(pace::SEEK_FANOUT).copied().collect::<Vec<_>>() {
             self.seeking.last_kept = Some(node);
             self.announce_to(node);
         }
+    }
+
+    /// Whether a kept member is not met yet, and this node is to call it. Among many members, the one
+    /// with the lower id calls first: if both do, one handshake is wasted.
+    fn is_called(&self, node: &NodeId) -> bool {
+        let Some(seat) = self.table.seat(node) else { return false };
+        let waits = self.overlay.kept().is_partial && *node < self.life.node && self.is_fresh(seat);
+        self.table.claim(seat).is_none() && !waits
+    }
+
+    /// Whether the roster named the member at this seat only a moment ago. It is not met yet.
+    fn is_fresh(&self, seat: Seat) -> bool {
+        self.now < self.table.since(seat) + pace::NEWS_FIRST * self.timers.multiplier()
     }
 
     /// Asks a few members that are away, in turn. Where many nodes seek few members, each of them
@@ -122,7 +135,14 @@ impl Liveness {
         let Some(node) = kept.alive.choose(&mut self.rng).copied().or(kept.next) else { return };
         let (asked, due) = self.seeking.tables;
         let wanted = if self.table.count(State::Unknown) <= CLAIMS_MAX {
-            Wanted::These(self.unknown().map(|seat| self.table.id(seat)).collect())
+            let has_just_joined =
+                |seat| self.table.since(seat) > self.started && self.is_fresh(seat);
+            let seats = self.unknown().filter(|seat| !has_just_joined(*seat));
+            let nodes: Vec<NodeId> = seats.map(|seat| self.table.id(seat)).collect();
+            if nodes.is_empty() {
+                return;
+            }
+            Wanted::These(nodes)
         } else if self.now >= due {
             self.seeking.tables = (asked + 1, self.now + pace::BETWEEN_TABLES.wait(asked));
             Wanted::All

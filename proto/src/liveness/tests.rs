@@ -531,7 +531,7 @@ fn nodes_that_come_back_again_and_again_suspect_nobody_for_ever() {
 fn a_suspicion_whose_accuser_is_gone_ends() {
     for seed in 0..20 {
         let mut net = Network::settled(seed, 10);
-        let accused = net.core(0).own_claim().but(State::Suspect);
+        let accused = net.core(6).own_claim().but(State::Suspect);
         let news = net.gossip(2, 1, accused);
         // The accuser dies, and what is passed on is lost, so that the accused does not hear of it.
         net.kill(2);
@@ -539,13 +539,13 @@ fn a_suspicion_whose_accuser_is_gone_ends() {
         let now = net.now();
         let outputs = net.core(1).heard(now, id(2), &news);
         net.take(1, outputs.expect("it is heard"));
-        assert_eq!(net.standing(1, 0).state, State::Suspect, "seed {seed}");
+        assert_eq!(net.standing(1, 6).state, State::Suspect, "seed {seed}");
         net.run(260 * MS);
         net.cut = None;
-        let ends = |net: &Network| net.standing(1, 0).state == State::Alive;
-        assert!(net.until(8 * SECOND, ends).is_some(), "seed {seed}: {:?}", net.standing(1, 0));
+        let ends = |net: &Network| net.standing(1, 6).state == State::Alive;
+        assert!(net.until(8 * SECOND, ends).is_some(), "seed {seed}: {:?}", net.standing(1, 6));
         let down =
-            |(_, _, event): &(_, _, LivenessEvent)| event.node == id(0) && event.to == State::Down;
+            |(_, _, event): &(_, _, LivenessEvent)| event.node == id(6) && event.to == State::Down;
         assert!(!net.events.iter().any(down), "seed {seed}");
     }
 }
@@ -560,6 +560,69 @@ fn both_neighbours_notice_a_death_each_by_itself() {
         let accuses = |net: &Network| matches!(net.standing(watcher, 4).why, Why::NoAnswer { .. });
         net.until(1_100 * MS, accuses).expect("the other neighbour finds it");
     }
+}
+
+#[test]
+fn the_other_neighbour_comes_to_a_verdict_where_the_accuser_stands_still() {
+    for seed in 0..20 {
+        let mut net = Network::settled(seed, 10);
+        net.kill(4);
+        let accuses = |net: &Network, at| matches!(net.standing(at, 4).why, Why::NoAnswer { .. });
+        net.until(2 * SECOND, |net| accuses(net, 3) || accuses(net, 5)).expect("it is suspected");
+        net.run(60 * MS);
+        net.freeze(if accuses(&net, 3) { 3 } else { 5 });
+        let took = net.until(9 * SECOND, |net| net.standing(0, 4).state == State::Down);
+        assert!(took.is_some_and(|took| took <= 1_200 * MS), "seed {seed}: {took:?}");
+    }
+}
+
+#[test]
+fn suspicions_of_one_member_after_the_other_make_a_node_ask_only_those_that_it_keeps() {
+    let mut net = Network::keeping(31, 32, KEPT_MIN);
+    net.run(11 * SECOND);
+    let claims = (1..20).map(|node| net.core(node).own_claim().but(State::Suspect)).collect();
+    let (src, dst, now) = (net.core(31).life, net.core(0).life, net.now());
+    let news = Datagram { src, incarnation: 0, dst, message: Message::Gossip, claims }.encode();
+    let outputs = net.core(0).heard(now, id(31), &news).expect("it is heard");
+    assert!(outputs.send.iter().all(|(to, _)| net.core(0).kept().has(to)));
+}
+
+#[test]
+fn news_of_a_member_that_come_before_its_admission_count_for_a_while() {
+    let (alive, dead) = (&[State::Alive][..], &[State::Alive, State::Down][..]);
+    for (told, later, state) in [
+        (alive, SECOND, State::Alive),
+        (alive, 11 * SECOND, State::Unknown),
+        (dead, SECOND, State::Unknown),
+    ] {
+        let mut net = Network::settled(29, 5);
+        let life = Life { node: id(5), boot: 1, renewal: 0 };
+        for state in told.iter().copied() {
+            let (now, news) = (net.now(), net.gossip(1, 0, Claim { life, incarnation: 0, state }));
+            let _ = net.core(0).heard(now, id(1), &news).expect("it is heard");
+        }
+        net.run(later);
+        assert_eq!(net.core(0).standings().count(), 4);
+        let now = net.now();
+        let _ = net.core(0).members(now, (0..6).map(id).collect());
+        assert_eq!(net.standing(0, 5).state, state);
+    }
+}
+
+#[test]
+fn nodes_that_start_one_after_the_other_speak_almost_only_with_those_that_they_keep() {
+    let mut net = Network::keeping(30, 32, 16);
+    (0..32).for_each(|node| net.kill(node));
+    net.in_flight.clear();
+    for node in (0..32).map(|n| n * 13 % 32) {
+        net.start(node, 2);
+        net.run(50 * MS);
+    }
+    net.until(2 * SECOND, |net| net.all(State::Alive)).expect("all meet");
+    let is_kept =
+        |from: usize, to| net.cores[from].as_ref().is_some_and(|it| it.kept().has(&id(to)));
+    let others = net.pairs.iter().filter(|(from, to)| !is_kept(*from, *to)).count();
+    assert!(others <= 4, "{others} of {}", net.pairs.len());
 }
 
 #[test]

@@ -67,13 +67,25 @@ impl Liveness {
         self.settle()
     }
 
+    /// The member that this node watches on one side: see [`pace::STARTING`].
+    fn watched(&self, side: Side) -> Option<NodeId> {
+        let is_starting =
+            self.now < self.started + pace::STARTING && self.table.count(State::Unknown) > 0;
+        self.overlay.watched(side).filter(|node| !is_starting || self.overlay.kept().has(node))
+    }
+
+    /// Whether this node is one of the two that watch a member.
+    pub(super) fn watches(&self, node: NodeId) -> bool {
+        [Side::After, Side::Before].into_iter().any(|side| self.watched(side) == Some(node))
+    }
+
     /// Sets the alarms of the watch, where the neighbours have changed.
     pub(super) fn keep_watch(&mut self) {
         if self.table.len() > 1 && !self.timers.is_set(Alarm::Beat) {
             // Nodes that start together do not beat together.
             self.timers.set(self.now + pace::BEAT.mul_f64(self.rng.random()), Alarm::Beat);
         }
-        let expected = self.overlay.watched(Side::Before);
+        let expected = self.watched(Side::Before);
         if std::mem::replace(&mut self.watch.expected, expected) != expected {
             self.expect_beat();
         }
@@ -96,7 +108,7 @@ impl Liveness {
         }
         let (life, incarnation) = (self.life, self.incarnation);
         let beat = Beat { life, incarnation, view: self.table.view(&life), mark: self.watch.mark };
-        let Some(next) = self.overlay.watched(Side::After) else { return };
+        let Some(next) = self.watched(Side::After) else { return };
         self.outputs.beat = Some((next, beat.encode()));
         if self.await_sign(next, Side::After) {
             self.wait_for_watched(next);
@@ -121,7 +133,7 @@ impl Liveness {
 
     /// The beat of the member before this node did not come.
     pub(super) fn miss_beat(&mut self) {
-        self.watch.expected = self.overlay.watched(Side::Before);
+        self.watch.expected = self.watched(Side::Before);
         self.expect_beat();
         if let Some(node) = self.watch.expected.filter(|node| self.await_sign(*node, Side::Before))
         {
