@@ -50,7 +50,7 @@ const LOOK_CLOSER_IN: u32 = 256;
 const PUSH_TIME: Duration = Duration::from_secs(1);
 
 /// How long this node may agree with nobody, while what it holds goes on changing, before a session
-/// is run all the same.
+/// is run all the same. The time begins anew with each such session.
 const DISAGREEMENT_MAX: Duration = Duration::from_secs(10);
 
 /// How many members with another digest are kept in mind.
@@ -164,13 +164,19 @@ pub(super) async fn compare_digests(
                 let due: Vec<NodeId> = due.map(|(peer, _)| *peer).collect();
                 for peer in due {
                     let Some(difference) = differing.remove(&peer) else { continue };
-                    // If this node's digest has changed meanwhile, a push is probably about to end
-                    // the difference.
-                    let stands = difference.ours == ours || agreed.elapsed() > DISAGREEMENT_MAX;
-                    if !stands || difference.theirs == ours.as_bytes() {
+                    if difference.theirs == ours.as_bytes() {
                         continue;
                     }
-                    begin(peer, &sessions, &room, &tasks);
+                    // If this node's digest has changed meanwhile, a push is probably about to end
+                    // the difference.
+                    if difference.ours == ours {
+                        begin(peer, &sessions, &room, &tasks);
+                    } else if agreed.elapsed() > DISAGREEMENT_MAX && room.available_permits() > 0 {
+                        // The partner is drawn: else a member could take every turn, and bring nothing.
+                        let drawn = members.kept().alive.choose(&mut rand::rng()).copied();
+                        begin(drawn.unwrap_or(peer), &sessions, &room, &tasks);
+                        agreed = Instant::now();
+                    }
                 }
             }
         }

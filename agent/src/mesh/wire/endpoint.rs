@@ -64,6 +64,11 @@ const SEND_WINDOW_BYTES: u64 = 4 * 1024 * 1024;
 /// first packet that is lost is sent again after three times this.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
+/// The least step in the search for the largest packet. It is more than half of the way from 1,200 to
+/// 1,452 bytes, so the first probe has the full size, and on Ethernet it is the only one. Where it is
+/// lost, 1,325 bytes are tried, which pass most tunnels.
+const MTU_STEP_BYTES: u16 = 127;
+
 /// Handshakes that wait to be looked at.
 const INCOMING_MAX: usize = 1024;
 
@@ -192,6 +197,8 @@ fn unproven(mut config: TransportConfig) -> TransportConfig {
 
 /// How connections behave; without `mtu_discovery` they send packets of 1200 bytes at most.
 pub(in crate::mesh) fn transport(mtu_discovery: bool) -> TransportConfig {
+    let mut probing = MtuDiscoveryConfig::default();
+    probing.minimum_change(MTU_STEP_BYTES);
     let mut config = TransportConfig::default();
     config
         .max_idle_timeout(Some(IDLE_TIMEOUT.try_into().expect("ten minutes are in range")))
@@ -205,7 +212,7 @@ pub(in crate::mesh) fn transport(mtu_discovery: bool) -> TransportConfig {
         .datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES)
         .initial_rtt(INITIAL_RTT)
         .congestion_controller_factory(Arc::new(Gauged::default()))
-        .mtu_discovery_config(mtu_discovery.then(MtuDiscoveryConfig::default));
+        .mtu_discovery_config(mtu_discovery.then_some(probing));
     config
 }
 
