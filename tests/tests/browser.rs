@@ -297,6 +297,26 @@ fn a_node_that_is_gone_is_said_to_be_so_and_is_followed_again_when_it_is_back() 
 }
 
 #[test]
+fn pairs_without_a_connection_are_measured_by_a_click_on_the_map() {
+    let agent = |n| Agent::named(&format!("pve-{n}")).config("connections = 4");
+    let mut fleet = Fleet::found_of((1..=10).map(agent).collect());
+    // The joins have left connections that nobody keeps.
+    fleet.converged();
+    fleet.kill(&Vec::from_iter(0..10));
+    fleet.iter_mut().for_each(Agent::spawn);
+    fleet.iter_mut().for_each(Agent::ready);
+    fleet.all_see_all();
+    let Some(browser) = Browser::before(&fleet[0]) else { return };
+    browser.open("/reachability");
+    browser.shows("main", "not measured");
+    let button = "a[href*='measure=true']";
+    browser.click(button);
+    until("every pair is measured", LATER, || browser.count(button), |left| *left == 0);
+    assert!(browser.count("main td") >= 90, "the map is still there");
+    browser.is_content();
+}
+
+#[test]
 fn who_may_only_look_finds_no_buttons_and_loses_the_page_with_the_right() {
     let fleet = furnished();
     fleet[0].cli_with(&["user", "passwd", "ada", "--password-stdin"], PASSWORD).exits(0);

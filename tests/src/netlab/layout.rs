@@ -106,6 +106,10 @@ impl Layout {
     pub(super) fn host_commands(&self, number: u16) -> String {
         let mut commands = String::new();
         for network in 0..self.networks {
+            if !self.on(network, number).into_iter().any(|address| address.is_ipv6()) {
+                // With a link-local address each host would ask all others for a router, again and again.
+                line(&mut commands, format_args!("link set {} addrgenmode none", card(network)));
+            }
             line(&mut commands, format_args!("link set {} up", card(network)));
             self.address_commands(network, number, &mut commands);
         }

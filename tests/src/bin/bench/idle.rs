@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_tests::figures::quantile;
-use peerage_tests::process::{cpu_seconds, rss_bytes, wake_ups, written_bytes};
+use peerage_tests::process::{cpu_seconds, own_bytes, rss_bytes, wake_ups, written_bytes};
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
@@ -67,6 +67,7 @@ pub(crate) fn idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, Strin
     let mean = cpu.iter().sum::<f64>() / cpu.len() as f64;
     cell("idle, per agent: CPU (mean)", format!("{mean:.2} %"));
     cell("idle, per agent: memory (RSS)", megabytes(quantile(&rss, 0.5)));
+    cell("idle, per agent: of that in no file", memory(fleet, own_bytes));
     cell("idle, per agent: wake-ups", format!("{:.1}/s", quantile(&woken, 0.5)));
     let rate = match traffic.is_empty() {
         true => "not told".to_owned(),
@@ -76,6 +77,21 @@ pub(crate) fn idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, Strin
     cell("idle, per agent: written to disk (most)", format!("{:.0} B/min", quantile(&disk, 1.0)));
 }
 
+/// Reads the memory of idle agents that serve no pages.
+pub(crate) fn without_web(nodes: usize, cell: &mut impl FnMut(&str, String)) {
+    let agent = |i| Agent::named(&format!("pve-{i}")).env("PEERAGE_WEB", "off");
+    let fleet = Fleet::found_of((1..=nodes).map(agent).collect());
+    thread::sleep(SETTLE);
+    assert!(fleet[0].status()["web"]["port"].is_null(), "the web is off");
+    cell("idle with the web off, per agent: memory (RSS)", memory(&fleet, rss_bytes));
+    cell("idle with the web off, per agent: of that in no file", memory(&fleet, own_bytes));
+}
+
+/// The median of what the agents hold.
+fn memory(fleet: &Fleet, of: fn(u32) -> f64) -> String {
+    megabytes(quantile(&Vec::from_iter(fleet.iter().map(|agent| of(agent.pid()))), 0.5))
+}
+
 /// Writes documents, and reads the memory of the agents that hold them.
 pub(crate) fn documents(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
     for i in 0..DOCUMENTS {
@@ -83,8 +99,7 @@ pub(crate) fn documents(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
         agent.set(&format!("bench/doc-{i:04}"), json!({"text": "x".repeat(DOCUMENT_BYTES)}));
     }
     fleet.converged();
-    let rss: Vec<_> = fleet.iter().map(|agent| rss_bytes(agent.pid())).collect();
-    cell("memory (RSS) with 1,000 documents of 1 KB", megabytes(quantile(&rss, 0.5)));
+    cell("memory (RSS) with 1,000 documents of 1 KB", memory(fleet, rss_bytes));
 }
 
 fn megabytes(bytes: f64) -> String {

@@ -25,7 +25,7 @@ use peerage_tests::table::Table;
 use peerage_tests::{Agent, Fleet, binary};
 
 /// The groups of rows, in the order in which they are measured.
-const ROWS: [&str; 15] = [
+const ROWS: [&str; 17] = [
     "join",
     "cold",
     "write",
@@ -36,6 +36,8 @@ const ROWS: [&str; 15] = [
     "import",
     "strangers",
     "shown",
+    "slow",
+    "webless",
     "documents",
     "programs",
     "users",
@@ -130,6 +132,12 @@ fn measure(nodes: usize, plan: &Plan, table: &mut Table) {
     }
     // The other rows need agents that have not written anything else yet.
     drop(fleet);
+    if wants("slow") {
+        writes::beside_a_slow_one(&Fleet::found(nodes), plan.runs, &mut cell);
+    }
+    if wants("webless") {
+        idle::without_web(nodes, &mut cell);
+    }
     if wants("documents") {
         idle::documents(&Fleet::found(nodes), &mut cell);
     }

@@ -29,6 +29,10 @@ const SUSTAINED_FOR: Duration = Duration::from_secs(3);
 /// How many writers there are in all, spread over the agents. Enough for commits to be shared.
 const WRITERS: usize = 32;
 
+/// A slow member stands still for the first time, and then runs for the second.
+const SLOW_STANDS: Duration = Duration::from_millis(490);
+const SLOW_RUNS: Duration = Duration::from_millis(10);
+
 /// How many documents are imported, and how large the text in each is, in bytes.
 const IMPORTED: usize = 10_000;
 const IMPORTED_BYTES: usize = 1000;
@@ -80,29 +84,55 @@ pub(crate) fn single(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
 
 /// Writes on all nodes as fast as they take it, and counts the time until all hold the same.
 pub(crate) fn sustained(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
-    let mut rates = Vec::new();
-    for run in 0..runs {
-        let started = Instant::now();
-        let written: u64 = thread::scope(|scope| {
-            let writer = |w: usize| {
-                let socket = fleet[w % fleet.len()].socket();
-                scope.spawn(move || write_on(&socket, &format!("bench/{run}/{w}"), started))
-            };
-            let writers: Vec<_> = (0..WRITERS).map(writer).collect();
-            writers.into_iter().map(|writer| writer.join().expect("a writer writes")).sum()
-        });
-        let writing = started.elapsed();
-        let agents: Vec<_> = fleet.iter().collect();
-        let mut took = writing;
-        // The digests of all must be equal at one moment, so the first agent is asked anew for each
-        // comparison.
-        while agents.iter().any(|agent| agent.digest() != agents[0].digest()) {
-            took = until_all(&agents, started, |agent| agent.digest() == agents[0].digest());
-        }
-        eprintln!("  {written} writes in {writing:.2?}, the same everywhere after {took:.2?}");
-        rates.push(written as f64 / took.as_secs_f64());
-    }
+    let agents: Vec<_> = fleet.iter().collect();
+    let rates: Vec<_> = (0..runs).map(|run| rate(&agents, &format!("bench/{run}"))).collect();
     cell("sustained writes, all converged", format!("{:.0}/s", quantile(&rates, 0.5)));
+}
+
+/// Writes on all nodes but one, in turn while that one keeps up and while it mostly stands still.
+pub(crate) fn beside_a_slow_one(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
+    let (slow, others) = (&fleet[0], Vec::from_iter(&fleet[1..]));
+    let mut ratios = Vec::new();
+    for run in 0..runs {
+        let usual = rate(&others, &format!("usual/{run}"));
+        let beside = thread::scope(|scope| {
+            let writing = scope.spawn(|| rate(&others, &format!("slow/{run}")));
+            while !writing.is_finished() {
+                slow.pause();
+                thread::sleep(SLOW_STANDS);
+                slow.resume();
+                thread::sleep(SLOW_RUNS);
+            }
+            writing.join().expect("the writers write")
+        });
+        fleet.converged();
+        ratios.push(beside / usual);
+    }
+    let [least, median, most] = [0.0, 0.5, 1.0].map(|share| quantile(&ratios, share));
+    let figure = format!("{median:.2} ({least:.2} to {most:.2})");
+    cell("sustained writes beside a slow member, against none", figure);
+}
+
+/// How many writes these agents take in a second, below a path, until all of them hold the same.
+fn rate(agents: &[&Agent], path: &str) -> f64 {
+    let started = Instant::now();
+    let written: u64 = thread::scope(|scope| {
+        let writer = |w: usize| {
+            let socket = agents[w % agents.len()].socket();
+            scope.spawn(move || write_on(&socket, &format!("{path}/{w}"), started))
+        };
+        let writers: Vec<_> = (0..WRITERS).map(writer).collect();
+        writers.into_iter().map(|writer| writer.join().expect("a writer writes")).sum()
+    });
+    let writing = started.elapsed();
+    let mut took = writing;
+    // The digests of all must be equal at one moment, so the first agent is asked anew for each
+    // comparison.
+    while agents.iter().any(|agent| agent.digest() != agents[0].digest()) {
+        took = until_all(agents, started, |agent| agent.digest() == agents[0].digest());
+    }
+    eprintln!("  {written} writes in {writing:.2?}, the same everywhere after {took:.2?}");
+    written as f64 / took.as_secs_f64()
 }
 
 /// Writes many documents with one request, and takes the time until they are on the disk of that
