@@ -480,7 +480,7 @@ mod tests {
         assert!(answer == 7 && acknowledged.written.is_empty() && !views.has_changed().unwrap());
     }
 
-    /// A disk on which each commit takes so long that bundles wait for their longest time.
+    /// A disk on which each commit takes so long that a bundle waits longer than the next commit.
     struct Slow;
 
     impl Disk for Slow {

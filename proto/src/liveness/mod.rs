@@ -10,7 +10,8 @@
 //! - Only members that the roster names are heard, asked or spoken of. A removed node stays out,
 //!   whatever others gossip, and every datagram names the peer that it came from as its sender.
 //! - Each member is watched by two others, whatever the number of members. Each of the two comes
-//!   to a verdict by itself.
+//!   to a verdict by itself. Only in its first 10 s may a node leave a side unwatched, while its
+//!   neighbour on that side is not met.
 //! - A member that the roster names is sought until it is met, and a member that is away is sought
 //!   for ever, at a bounded rate: any partition heals by itself (`seeking`).
 //! - A node that was declared down wrongly, or whose disk and boot number were rolled back, comes
