@@ -149,7 +149,8 @@ fn files_of_others_stay_and_a_folder_that_somebody_took_away_comes_back() {
     says(&agent, "app/c.json", &json!({"n": 1}));
     assert!(other.exists());
 
-    fs::remove_dir_all(agent.file("settings")).expect("it can be removed");
+    // In one step: the mirror may still be writing the other form of the last document.
+    fs::rename(agent.file("settings"), agent.file("away")).expect("it can be moved");
     until("all is there again", LATER, || read(&file(&agent, "app/b.json")), |now| now["n"] == 1);
 }
 

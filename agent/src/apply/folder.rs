@@ -276,12 +276,17 @@ impl Folder {
     }
 }
 
-/// Makes a folder of this mode where it is missing.
+/// Makes a folder of this mode where it is missing. It makes no folder above it: the mirror's own folder
+/// must not come back without its [`MARK`], or the mirror would take it for somebody else's.
 fn make(folder: &Path, mode: u32) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
     }
-    fs::create_dir_all(folder)?;
+    match fs::create_dir(folder) {
+        // Another process has just made it.
+        Err(_) if folder.is_dir() => return Ok(()),
+        made => made?,
+    }
     fs::set_permissions(folder, Permissions::from_mode(mode))
 }
 
@@ -310,5 +315,30 @@ fn remove_file(file: &Path) -> io::Result<()> {
             Ok(())
         }
         done => done,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_proto::id::NodeId;
+    use peerage_proto::replica::{Dot, Stamp, Writer};
+    use peerage_proto::time::Hlc;
+
+    use super::*;
+
+    #[test]
+    fn a_folder_that_is_taken_away_during_a_write_can_be_claimed_again() {
+        let temp = tempfile::tempdir().unwrap();
+        let root = temp.path().join("settings");
+        let mut folder = Folder::claim(&root, true).unwrap();
+        let dot = Dot { writer: Writer { node: NodeId([1; 32]), incarnation: 1 }, seq: 1 };
+        let stamp = Stamp { at: Hlc::ZERO, dot };
+        let sheet = Sheet { stamp, open: Fields::new(), whole: Some(Fields::new()) };
+
+        fs::remove_dir_all(&root).unwrap();
+        let written = folder.put(&"app/a".parse().unwrap(), Some(&sheet), Readers::All);
+
+        assert!(written.is_err());
+        assert!(Folder::claim(&root, true).is_ok());
     }
 }
