@@ -90,6 +90,14 @@ impl Host {
         self.shell(&format!("{AS_ADA}; {line}"))
     }
 
+    /// Waits until the first process of an engine's container has set its traps, and sleeps. The kernel
+    /// drops a signal that such a process does not handle yet (pid_namespaces(7)).
+    #[track_caller]
+    pub fn awaits_signals(&self, engine: RealEngine) {
+        let sleeps = || self.at_engine(&format!("pgrep -c -x -P $({}) sleep || true", engine.pid));
+        until("its first process takes signals", LATER, sleeps, |count| count == "1");
+    }
+
     /// Lets the agent list, start and stop the guests of all engines.
     #[track_caller]
     pub fn allow_engines(&self) {

@@ -191,10 +191,14 @@ impl Host {
     /// Takes its power away: no process of it does anything more, and of its volume, if it has
     /// one, only what was synced is left.
     pub fn power_cut(&mut self) {
+        // The processes stop before the disk does. A sync that is under way when ext4 is shut down may
+        // succeed though its data is lost, and no program outlives a real power cut to see that.
+        self.freeze();
         if let Some(volume) = &self.volume {
             volume.cut();
         }
         send(self.init.expect("it is up"), Signal::KILL);
+        self.thaw();
         self.off();
         if let Some(volume) = &mut self.volume {
             volume.restore();

@@ -69,6 +69,9 @@ fn the_guests_of_each_engine_are_seen_and_steered_from_another_node() {
             ],
         };
         for (action, state) in actions.iter().chain(&[("start", "running")]) {
+            if word != "libvirt" && ["restart", "stop"].contains(action) {
+                host.awaits_signals(engine);
+            }
             let done = other
                 .cli(&["guest", action, &format!("pve-1/{word}:{guest}"), "--json"])
                 .exits(0)
