@@ -39,6 +39,18 @@ impl Fleet {
         fleet
     }
 
+    /// As [`Fleet::found`], of agents that keep four members at most. All are then started anew, since
+    /// the joins leave connections that nobody keeps.
+    pub fn sparse(n: usize) -> Self {
+        let agent = |i| Agent::named(&format!("pve-{i}")).config("connections = 4");
+        let mut fleet = Self::found_of((1..=n).map(agent).collect());
+        fleet.converged();
+        fleet.iter_mut().for_each(Agent::kill);
+        let fleet = Self::start_of(fleet.0);
+        fleet.all_see_all();
+        fleet
+    }
+
     /// Starts `n` agents that are standalone.
     pub fn start(n: usize) -> Self {
         Self::start_of((1..=n).map(|i| Agent::named(&format!("pve-{i}"))).collect())

@@ -298,14 +298,7 @@ fn a_node_that_is_gone_is_said_to_be_so_and_is_followed_again_when_it_is_back() 
 
 #[test]
 fn pairs_without_a_connection_are_measured_by_a_click_on_the_map() {
-    let agent = |n| Agent::named(&format!("pve-{n}")).config("connections = 4");
-    let mut fleet = Fleet::found_of((1..=10).map(agent).collect());
-    // The joins have left connections that nobody keeps.
-    fleet.converged();
-    fleet.kill(&Vec::from_iter(0..10));
-    fleet.iter_mut().for_each(Agent::spawn);
-    fleet.iter_mut().for_each(Agent::ready);
-    fleet.all_see_all();
+    let fleet = Fleet::sparse(10);
     let Some(browser) = Browser::before(&fleet[0]) else { return };
     browser.open("/reachability");
     browser.shows("main", "not measured");

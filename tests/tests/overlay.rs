@@ -6,25 +6,13 @@ use serde_json::{Value, json};
 
 const NODES: usize = 14;
 
-/// A fleet after a cold start, in which each agent keeps four members at most.
-fn sparse() -> Fleet {
-    let agent = |n| Agent::named(&format!("pve-{n}")).config("connections = 4");
-    let mut fleet = Fleet::found_of((1..=NODES).map(agent).collect());
-    fleet.converged();
-    fleet.kill(&Vec::from_iter(0..NODES));
-    (0..NODES).for_each(|at| fleet[at].spawn());
-    (0..NODES).for_each(|at| fleet[at].ready());
-    fleet.all_see_all();
-    fleet
-}
-
 fn unconnected(agent: &Agent) -> Vec<Value> {
     agent.members().into_iter().filter(|member| member["path"] == "-").collect()
 }
 
 #[test]
 fn writes_vitals_deaths_and_goodbyes_reach_members_without_a_connection() {
-    let mut fleet = sparse();
+    let mut fleet = Fleet::sparse(NODES);
     let missing: usize = fleet.iter().map(|agent| unconnected(agent).len()).sum();
     assert!(missing > NODES * (NODES - 1) / 4, "only {missing} connections are spared");
 
@@ -48,7 +36,7 @@ fn writes_vitals_deaths_and_goodbyes_reach_members_without_a_connection() {
 
 #[test]
 fn a_member_without_a_connection_is_not_measured_until_it_is_asked_for() {
-    let fleet = sparse();
+    let fleet = Fleet::sparse(NODES);
     let agent = fleet.iter().max_by_key(|agent| unconnected(agent).len()).unwrap();
     let member = unconnected(agent).remove(0);
     assert_eq!((&member["state"], &member["rtt_ms"]), (&json!("alive"), &Value::Null));

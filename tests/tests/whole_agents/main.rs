@@ -29,7 +29,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use self::flaw::Flaw;
-use self::world::{Outcome, World};
+use self::world::{Outcome, World, is_sparse};
 
 /// How many worlds run where nobody says.
 const SEEDS: u64 = 24;
@@ -56,8 +56,10 @@ const TROUBLES: [&str; 14] = [
     "is asked to Attack",
 ];
 
-/// From how many worlds on each kind of trouble must have happened.
+/// From how many worlds on each kind of trouble must have happened. The first seeds are known to bring
+/// all kinds; with `PEERAGE_SPARSE` the same seeds make other worlds.
 const WORLDS_FOR_ALL_TROUBLES: u64 = 20;
+const SPARSE_WORLDS_FOR_ALL_TROUBLES: u64 = 200;
 
 /// How many events are shown of a world in which a promise broke.
 const LINES_SHOWN: usize = 80;
@@ -134,7 +136,8 @@ fn every_promise_is_kept_by_whole_agents_in_every_world() {
     io::stdout().write_all(line.as_bytes()).expect("standard output takes a line");
     assert!(acknowledged > worlds * 5, "the worlds are too quiet to show anything");
     let missing = TROUBLES.iter().find(|trouble| !troubles.contains(*trouble));
-    assert!(worlds < WORLDS_FOR_ALL_TROUBLES || missing.is_none(), "in no world {missing:?}");
+    let enough = if is_sparse() { SPARSE_WORLDS_FOR_ALL_TROUBLES } else { WORLDS_FOR_ALL_TROUBLES };
+    assert!(worlds < enough || missing.is_none(), "in no world {missing:?}");
 }
 
 #[test]

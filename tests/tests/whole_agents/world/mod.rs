@@ -131,7 +131,7 @@ impl World<'_> {
     /// the only place outside memory that any of them touches.
     pub(crate) fn run(seed: u64, flaw: Option<Flaw>, backups: &Path) -> Outcome {
         let mut dice = Dice::new(seed);
-        let is_sparse = std::env::var_os("PEERAGE_SPARSE").is_some();
+        let is_sparse = is_sparse();
         let members = dice.between(if is_sparse { HOSTS.1 } else { HOSTS.0 }, HOSTS.1) as usize;
         let air = Air::new(Dice::new(dice.draw()));
         let mut sim = turmoil::Builder::new()
@@ -277,4 +277,9 @@ impl Life {
 /// How wrong one clock is, in a world whose clocks are wrong by at most `most_ms`.
 fn skew(dice: &mut Dice, most_ms: i64) -> i64 {
     dice.between(0, 2 * most_ms as u64) as i64 - most_ms
+}
+
+/// Whether every world has seven hosts that keep only some of each other.
+pub(crate) fn is_sparse() -> bool {
+    std::env::var_os("PEERAGE_SPARSE").is_some()
 }
