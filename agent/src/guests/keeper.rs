@@ -1,18 +1,16 @@
 //! Keeps the inventories of a few other nodes, and brings this node's own to its keepers.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use peerage_proto::guests::{
-    ASKED, Answer, Holding, KEEPERS, Keeping, Offer, Question, Signed, keepers,
+    ASKED, Answer, Holding, KEEPERS, Keeping, Offer, Question, Signed, first_wait, keepers,
 };
 use peerage_proto::id::NodeId;
 use peerage_proto::liveness::State;
-use peerage_proto::overlay::KEPT_MAX;
 use peerage_proto::wire::StreamKind;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
@@ -38,10 +36,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(20);
 /// How long changes are gathered for one round of offers, and how long it is until the next round at most.
 const SETTLE: Duration = Duration::from_millis(500);
 const ROUND_MAX: Duration = Duration::from_secs(60);
-
-/// Among many members, the first offers wait for a time in this range, in seconds. After a power cut the
-/// members appear one by one, and each keeper that is chosen too early costs a handshake.
-const FIRST_ROUND_S: Range<f64> = 10.0..40.0;
 
 pub(super) struct Keeper {
     node: Arc<Node>,
@@ -168,9 +162,8 @@ impl Keeper {
 
     async fn offer_all(self: &Arc<Self>) {
         let (me, mut own) = (self.membership.me, self.own.clone());
-        if self.membership.roster().others(me).count() > KEPT_MAX {
-            sleep(Duration::from_secs_f64(rand::random_range(FIRST_ROUND_S))).await;
-        }
+        let wait = first_wait(self.membership.roster().others(me).count(), &mut rand::rng());
+        sleep(wait).await;
         // Each change of who is alive is an event.
         let mut events = self.node.happenings().grown();
         let (mut keeping, mut under_way) = (Keeping::new(me), JoinSet::new());

@@ -3,13 +3,12 @@
 //! The digest is told for a few seconds after it has changed. While nothing changes, a short form of it
 //! rides on the beats of the failure detector, and no message is sent.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use peerage_proto::id::NodeId;
+use peerage_proto::replica::occasions::{Differences, Partner};
 use peerage_proto::vitals::Held;
 use peerage_proto::wire::StreamKind;
 use rand::seq::IndexedRandom;
@@ -46,16 +45,6 @@ const ANSWER_EVERY: Duration = Duration::from_secs(30);
 /// number can choose them so that the digests are the same; a session finds them out.
 const LOOK_CLOSER_IN: u32 = 256;
 
-/// How long a difference between two digests is left alone, since a push may be about to end it.
-const PUSH_TIME: Duration = Duration::from_secs(1);
-
-/// How long this node may agree with nobody, while what it holds goes on changing, before a session
-/// is run all the same. The time begins anew with each such session.
-const DISAGREEMENT_MAX: Duration = Duration::from_secs(10);
-
-/// How many members with another digest are kept in mind.
-const DIFFERING_MAX: usize = 16;
-
 /// How often at most the others are told of a new digest.
 const TELL_EVERY: Duration = Duration::from_millis(200);
 
@@ -89,15 +78,6 @@ pub(super) async fn tell_vitals(
     }
 }
 
-/// A member that told another digest than this node's.
-struct Difference {
-    theirs: Bytes,
-    /// This node's digest when it heard theirs.
-    ours: String,
-    /// When the difference is looked at again.
-    due: Instant,
-}
-
 /// Tells this node's digest to one member after the other, and runs a session with each member that
 /// tells another digest.
 pub(super) async fn compare_digests(
@@ -110,29 +90,27 @@ pub(super) async fn compare_digests(
 ) {
     let mut from = from.lock().await;
     let room = Arc::new(Semaphore::new(SESSIONS_BEGUN_MAX));
-    let mut differing: BTreeMap<NodeId, Difference> = BTreeMap::new();
-    let (mut tell_at, mut agreed) = (Instant::now() + drawn(COMPARE_EVERY), Instant::now());
+    let (started, mut differences) = (Instant::now(), Differences::new(Duration::ZERO));
+    let mut tell_at = started + drawn(COMPARE_EVERY);
     // The digest that is being told, and how often it still will be.
     let (mut told, mut tellings) = (String::new(), 0);
     let mut answered: Option<Instant> = None;
     let tell = |peer: NodeId| mesh.send_message(peer, StreamKind::Digest, sessions.digest().into());
     loop {
-        let due = differing.values().map(|difference| difference.due).min();
+        let due = differences.deadline().map(|deadline| started + deadline);
         tokio::select! {
             message = from.recv() => {
                 let Some(Message { from: peer, bytes: theirs }) = message else { return };
                 let ours = sessions.digest();
                 if sessions.agrees(peer, &theirs).await {
-                    agreed = Instant::now();
-                    differing.remove(&peer);
+                    differences.agreed(started.elapsed(), Some(peer));
                     // The peer may want to know that, and this node would not tell it by itself.
                     if tellings == 0 && answered.is_none_or(|at| at.elapsed() >= ANSWER_EVERY) {
                         answered = Some(Instant::now());
                         tell(peer);
                     }
-                } else if differing.len() < DIFFERING_MAX {
-                    let due = Instant::now() + PUSH_TIME;
-                    differing.entry(peer).or_insert(Difference { theirs, ours, due });
+                } else {
+                    differences.differs(started.elapsed(), peer, &theirs, ours.as_bytes());
                 }
             }
             Ok(()) = beats.changed() => beats.borrow_and_update().iter().copied().for_each(tell),
@@ -143,7 +121,7 @@ pub(super) async fn compare_digests(
                     (told, tellings) = (ours, TELLINGS);
                 }
                 if sessions.is_agreed() {
-                    agreed = Instant::now();
+                    differences.agreed(started.elapsed(), None);
                 }
                 let awaits = sessions.awaits_receipts();
                 let alive = if awaits { Vec::from_iter(members.alive()) } else { members.kept().alive };
@@ -158,25 +136,13 @@ pub(super) async fn compare_digests(
                 }
             }
             () = tokio::time::sleep_until(due.unwrap_or(tell_at)), if due.is_some() => {
-                let ours = sessions.digest();
-                let is_due = |difference: &Difference| difference.due <= Instant::now();
-                let due = differing.iter().filter(|(_, difference)| is_due(difference));
-                let due: Vec<NodeId> = due.map(|(peer, _)| *peer).collect();
-                for peer in due {
-                    let Some(difference) = differing.remove(&peer) else { continue };
-                    if difference.theirs == ours.as_bytes() {
-                        continue;
-                    }
-                    // If this node's digest has changed meanwhile, a push is probably about to end
-                    // the difference.
-                    if difference.ours == ours {
-                        begin(peer, &sessions, &room, &tasks);
-                    } else if agreed.elapsed() > DISAGREEMENT_MAX && room.available_permits() > 0 {
-                        // The partner is drawn: else a member could take every turn, and bring nothing.
-                        let drawn = members.kept().alive.choose(&mut rand::rng()).copied();
-                        begin(drawn.unwrap_or(peer), &sessions, &room, &tasks);
-                        agreed = Instant::now();
-                    }
+                let (now, ours) = (started.elapsed(), sessions.digest());
+                while let Some(partner) = differences.due(now, ours.as_bytes(), room.available_permits() > 0) {
+                    let peer = match partner {
+                        Partner::Differing(peer) => peer,
+                        Partner::DrawnOr(peer) => *members.kept().alive.choose(&mut rand::rng()).unwrap_or(&peer),
+                    };
+                    begin(peer, &sessions, &room, &tasks);
                 }
             }
         }

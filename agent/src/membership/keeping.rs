@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerage_proto::id::NodeId;
 use peerage_proto::liveness::State;
-use peerage_proto::overlay::{Held, Kept};
+use peerage_proto::overlay::{DIALLED_WITHIN, Held, Kept};
 use peerage_proto::wire::{CloseCode, StreamKind};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::debug;
@@ -17,9 +17,6 @@ use crate::mesh::{AskError, Mesh};
 
 /// How often the connections are looked at while the kept members stay the same.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
-
-/// How long this node waits for a member that is expected to dial, before it dials itself.
-const DIALLED_WITHIN: Duration = Duration::from_millis(250);
 
 /// Dials the members that this node keeps, and closes what it does not need.
 pub(super) async fn keep_connections(members: Members, mesh: Mesh, tasks: Tasks) {

@@ -1,11 +1,11 @@
 //! Acts on changes of who is connected: the failure detector hears of them, and two members that
 //! meet give each other what they lack.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use peerage_proto::id::NodeId;
 use peerage_proto::liveness::{Evidence, State};
+use peerage_proto::replica::occasions::{Meeting, Meetings as Past};
 use peerage_proto::wire::CloseCode;
 use tokio::sync::Semaphore;
 use tokio::sync::broadcast::error::RecvError;
@@ -22,19 +22,6 @@ use crate::notices::Notices;
 
 /// How many sessions run at once with peers because they were just met.
 const SESSIONS_MAX: usize = 8;
-
-/// With how many of the peers that it meets first a node among many members runs a session. One of them
-/// may have been away as long as this node.
-const FIRST_PEERS: usize = 2;
-
-/// What tells whether this node and a peer may have missed each other's pushes.
-#[derive(Default)]
-struct Past {
-    /// How many peers this node has met since its start.
-    met: usize,
-    /// The members whose last connection broke. Bounded by the roster.
-    broken: BTreeSet<NodeId>,
-}
 
 /// The task that follows the mesh.
 pub(super) struct Meetings {
@@ -53,7 +40,7 @@ impl Meetings {
         let room = Arc::new(Semaphore::new(SESSIONS_MAX));
         let mut events = self.mesh.events();
         let connected = self.mesh.peers();
-        let mut past = Past::default();
+        let mut past = Past::new(self.members.me);
         let connected = connected.into_iter();
         connected.for_each(|connected| self.meet(connected.peer, None, &room, &mut past));
         loop {
@@ -95,7 +82,10 @@ impl Meetings {
             // The peer was put out between its hello and now.
             return self.mesh.close(peer, CloseCode::Removed, "no longer a member");
         }
-        let begins = self.begins_session(peer, past);
+        let state = self.members.standing(&peer).map(|standing| standing.state);
+        let was_away = matches!(state, Some(State::Down | State::Left));
+        let is_among_many = self.members.changing_kept().borrow().is_partial;
+        let begins = past.meet(Meeting { peer, was_away, is_among_many });
         self.liveness.met(peer);
         // No session runs where both hold the same. Where many peers connect at once, `room` admits
         // only a few sessions; what is still missing is found by comparing digests.
@@ -112,25 +102,10 @@ impl Meetings {
         });
     }
 
-    /// Whether this node begins a session with a peer that it has just met. Of two nodes the one with
-    /// the lower id does. Among many members, a new connection mostly means that the overlay has
-    /// moved, and that nothing was missed: there a session follows only a start, an absence, or a
-    /// connection that broke.
-    fn begins_session(&self, peer: NodeId, past: &mut Past) -> bool {
-        let (is_lower, was_broken) = (self.members.me < peer, past.broken.remove(&peer));
-        past.met += 1;
-        if !self.members.changing_kept().borrow().is_partial {
-            return is_lower;
-        }
-        let state = self.members.standing(&peer).map(|standing| standing.state);
-        let was_away = matches!(state, Some(State::Down | State::Left));
-        past.met <= FIRST_PEERS || was_away || was_broken && is_lower
-    }
-
     /// Tells the failure detector what the end of a connection says of the peer.
     fn part(&self, peer: NodeId, reason: &DisconnectReason, past: &mut Past) {
         let roster = self.members.roster();
-        past.broken.retain(|node| roster.is_current(node));
+        past.retain(|node| roster.is_current(node));
         match reason {
             DisconnectReason::ByPeer { code: CloseCode::Shutdown | CloseCode::Leaving, .. } => {
                 self.liveness.left(peer)
@@ -139,7 +114,7 @@ impl Meetings {
             DisconnectReason::ByPeer { code: CloseCode::Dropped, .. }
             | DisconnectReason::Silent
             | DisconnectReason::Failed(_) => {
-                past.broken.insert(peer);
+                past.broke(peer);
                 self.liveness.evidence(peer, Evidence::Unreachable);
             }
             // What waited for the peer is lost. The peer may take the next connection for the same one, and begin no

@@ -5,11 +5,15 @@
 //! that dies is replaced, and an inventory is lost only if all its keepers die at once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
+
+use rand::{Rng, RngExt};
 
 use crate::allowance::{Allowance, Bucket};
 use crate::backoff::Backoff;
 use crate::id::NodeId;
+use crate::overlay::KEPT_MAX;
 
 /// How many members keep an inventory.
 pub const KEEPERS: usize = 3;
@@ -26,6 +30,16 @@ const RENEW_EVERY: Duration = Duration::from_secs(300);
 
 /// How long a keeper that did not take an offer is left alone.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), RENEW_EVERY);
+
+/// Among many members, the first offers wait for a time in this range.
+const FIRST_WAIT: Range<Duration> = Duration::from_secs(10)..Duration::from_secs(40);
+
+/// How long a node waits after its start before it offers anything, among so many other members. After a power
+/// cut the members appear one by one, and each keeper that is chosen too early costs a handshake. Up to
+/// [`KEPT_MAX`] members these are few, also where a node keeps fewer connections.
+pub fn first_wait(others: usize, rng: &mut impl Rng) -> Duration {
+    if others > KEPT_MAX { rng.random_range(FIRST_WAIT) } else { Duration::ZERO }
+}
 
 /// The first `count` of these members in the ranking for a node. The node itself is never among them.
 pub fn keepers(of: NodeId, alive: impl IntoIterator<Item = NodeId>, count: usize) -> Vec<NodeId> {

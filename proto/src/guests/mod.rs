@@ -24,7 +24,7 @@ pub use engine::{Engine, Health, Source, SourceStatus};
 pub use exchange::{Answer, Detail, HISTORY_MAX, Load, Moment, Question, SAMPLES_MAX, Update};
 pub use guest::{Guest, GuestKey, Kind, Manager, ManagerKind, State, mac, machine_mark};
 pub use inventory::{Delta, GUESTS_MAX, Inventory, Signed, Summary};
-pub use keeping::{ASKED, Holding, KEEPERS, Keeping, Offer, keepers};
+pub use keeping::{ASKED, Holding, KEEPERS, Keeping, Offer, first_wait, keepers};
 pub use marks::{Maintenance, Marks, Phase, Stopped, TAGS_MAX, TagRules};
 pub use nesting::hosts;
 pub use power::{Action, DEADLINE, DEADLINE_MAX, Need, Order, Taken};

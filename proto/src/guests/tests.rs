@@ -2,11 +2,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proptest::prelude::*;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 
 use super::*;
 use crate::codec::golden::{Sample, holds};
 use crate::id::{DataCenterId, NodeId};
 use crate::identity::Keypair;
+use crate::overlay::KEPT_MAX;
 
 const DOCKER: Source = Source { engine: Engine::Docker, user: None };
 const DATACENTER: DataCenterId = DataCenterId([1; 16]);
@@ -131,6 +134,15 @@ fn a_keeper_is_sent_changes_at_most_every_half_minute_and_is_asked_when_it_has_s
     let told: Vec<_> =
         round(702, 1, &alive).iter().map(|offer| (offer.to, offer.is_whole)).collect();
     assert_eq!(told, [(ranked[1], false), (ranked[KEEPERS], true)]);
+}
+
+#[test]
+fn only_among_many_members_the_first_offers_wait_and_not_all_for_the_same_time() {
+    let mut rng = StdRng::seed_from_u64(1);
+    assert_eq!(first_wait(KEPT_MAX, &mut rng), Duration::ZERO);
+    let waits = Vec::from_iter((0..100).map(|_| first_wait(KEPT_MAX + 1, &mut rng).as_secs()));
+    let (least, most) = (*waits.iter().min().unwrap(), *waits.iter().max().unwrap());
+    assert!((10..15).contains(&least) && (35..40).contains(&most), "{least} to {most} s");
 }
 
 #[test]

@@ -138,7 +138,7 @@ const MEMBERS_PER_HEALTH: usize = 16;
 pub(super) const SEEK_UNKNOWN: Duration = Duration::from_millis(100);
 
 /// A member that has just joined is asked about only after this time: mostly the news of it come
-/// sooner. For as long, a node with many members waits for the call of a kept member with a lower id.
+/// sooner.
 pub(super) const NEWS_FIRST: Duration = Duration::from_millis(500);
 
 /// How many claims about nodes that the roster does not name yet are kept, and for how long: the news of

@@ -12,7 +12,7 @@ use super::codec::{CLAIMS_MAX, Message, Wanted};
 use super::timers::Alarm;
 use super::{Liveness, State, Why, pace};
 use crate::id::NodeId;
-use crate::overlay::{Seat, Side};
+use crate::overlay::{DIALLED_WITHIN, Seat, Side, dials_first};
 
 /// How far a node has come with its seeking.
 #[derive(Debug, Default)]
@@ -95,17 +95,19 @@ impl Liveness {
         }
     }
 
-    /// Whether a kept member is not met yet, and this node is to call it. Among many members, the one
-    /// with the lower id calls first: if both do, one handshake is wasted.
+    /// Whether a kept member is not met yet, and this node is to call it. A call dials, so among many
+    /// members it waits for a member that dials first.
     fn is_called(&self, node: &NodeId) -> bool {
         let Some(seat) = self.table.seat(node) else { return false };
-        let waits = self.overlay.kept().is_partial && *node < self.life.node && self.is_fresh(seat);
+        let waits = self.overlay.kept().is_partial
+            && !dials_first(self.life.node, *node)
+            && self.is_named_within(seat, DIALLED_WITHIN);
         self.table.claim(seat).is_none() && !waits
     }
 
-    /// Whether the roster named the member at this seat only a moment ago. It is not met yet.
-    fn is_fresh(&self, seat: Seat) -> bool {
-        self.now < self.table.since(seat) + pace::NEWS_FIRST * self.timers.multiplier()
+    /// Whether the roster first named a member that is not met yet less than this time ago.
+    fn is_named_within(&self, seat: Seat, time: Duration) -> bool {
+        self.now < self.table.since(seat) + time * self.timers.multiplier()
     }
 
     /// Asks a few members that are away, in turn. Where many nodes seek few members, each of them
@@ -135,8 +137,10 @@ impl Liveness {
         let Some(node) = kept.alive.choose(&mut self.rng).copied().or(kept.next) else { return };
         let (asked, due) = self.seeking.tables;
         let wanted = if self.table.count(State::Unknown) <= CLAIMS_MAX {
-            let has_just_joined =
-                |seat| self.table.since(seat) > self.started && self.is_fresh(seat);
+            let has_just_joined = |seat| {
+                self.table.since(seat) > self.started
+                    && self.is_named_within(seat, pace::NEWS_FIRST)
+            };
             let seats = self.unknown().filter(|seat| !has_just_joined(*seat));
             let nodes: Vec<NodeId> = seats.map(|seat| self.table.id(seat)).collect();
             if nodes.is_empty() {

@@ -32,7 +32,7 @@ use crate::id::NodeId;
 
 pub use ring::{Ring, Seat, Side};
 pub(crate) use ring::{leading_bits, mixed};
-pub use upkeep::{Held, IDLE, Upkeep};
+pub use upkeep::{DIALLED_WITHIN, Held, IDLE, Upkeep, dials_first};
 
 /// With how many members a node keeps connections at most, unless its configuration says otherwise.
 pub const KEPT_MAX: usize = 48;

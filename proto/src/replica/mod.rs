@@ -20,6 +20,7 @@ mod full;
 mod hostile;
 #[cfg(test)]
 mod laws;
+pub mod occasions;
 pub mod path;
 #[cfg(test)]
 mod pressure;

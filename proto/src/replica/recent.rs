@@ -1,18 +1,30 @@
-//! Values that come again and again, such as the names of fields, are kept in memory once.
+//! Values that come again and again, such as the names of fields, are made and kept in memory once.
 
 /// How many values are compared with one that comes.
 const RECENT_MAX: usize = 32;
 
-/// The values that came last. Cloning one must share what it holds.
+/// The values that came last. Cloning one must be cheap.
+#[derive(Debug)]
 pub(super) struct Recent<T> {
     values: Vec<T>,
     /// Which of them the next new one replaces, once there are [`RECENT_MAX`].
     oldest: usize,
 }
 
+impl<T: Clone> Default for Recent<T> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl<T: Clone> Recent<T> {
     pub(super) const fn new() -> Self {
         Self { values: Vec::new(), oldest: 0 }
+    }
+
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        self.values.len()
     }
 
     /// The one of the last values that `is_it` finds; else a new one.

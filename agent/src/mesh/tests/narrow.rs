@@ -23,6 +23,18 @@ async fn held_back(world: &World) -> (Node, Node) {
     (a, b)
 }
 
+#[tokio::test]
+async fn one_probe_finds_that_a_path_takes_the_packets_of_ethernet() {
+    let world = World::default();
+    let (a, b) = (world.member(1), world.member(2));
+    soon(a.mesh.connect(b.id)).await.unwrap();
+    let peer = a.mesh.pool.peer(b.id).unwrap();
+    let path = || peer.connection.stats().path;
+    until("it sends packets of the full size", || path().current_mtu == 1452).await;
+    // A busy machine may confirm a probe so late that it counts as lost.
+    assert_eq!(path().sent_plpmtud_probes - path().lost_plpmtud_probes, 1);
+}
+
 /// All frames were dropped, even small receipts. So no other node heard that a write was on the
 /// disk of this node.
 #[tokio::test]

@@ -5,8 +5,6 @@
 //! change brings the hashes that lead from its own to the root (the audit path, section 2.1.1). So
 //! it can be checked, kept and passed on without the others.
 
-use std::collections::VecDeque;
-
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_bytes::{ByteArray, ByteBuf};
 
@@ -14,6 +12,7 @@ use crate::codec;
 use crate::hash::sha256;
 use crate::id::DataCenterId;
 use crate::identity::{BadSignature, Domain, Keypair, SIGNATURE_LEN};
+use crate::replica::recent::Recent;
 use crate::replica::vector::Dot;
 
 /// How many changes one signature covers at most. Each of them is longer by 32 bytes for every time
@@ -23,10 +22,6 @@ pub(in crate::replica) const SIGNED_TOGETHER_MAX: usize = 64;
 /// How many hashes an audit path has at most, and how many bytes.
 const DEPTH_MAX: usize = SIGNED_TOGETHER_MAX.ilog2() as usize;
 pub(super) const PATH_BYTES_MAX: usize = 32 * DEPTH_MAX;
-
-/// How many signatures [`Checked`] keeps in mind. Several members pass on the same change, each a
-/// moment after the other.
-const CLAIMS_MAX: usize = 32;
 
 /// A SHA-256.
 pub(super) type Hash = [u8; 32];
@@ -114,13 +109,11 @@ impl Signature {
         let first = Dot { seq: dot.seq.checked_sub(index.into()).ok_or(BadSignature)?, ..*dot };
         let root = checked.climb(index.into(), count.into(), *body, path);
         let claim = (root, datacenter, first, count, self.bytes);
-        if !checked.claims.contains(&claim) {
+        let verified = || {
             let signed = signed(datacenter, &first, count, &root);
-            dot.writer.node.verify(Domain::Change, &signed, &self.bytes)?;
-            checked.claims.truncate(CLAIMS_MAX - 1);
-            checked.claims.push_front(claim);
-        }
-        Ok(())
+            dot.writer.node.verify(Domain::Change, &signed, &self.bytes).map(|()| claim)
+        };
+        checked.claims.find_or(|known| *known == claim, verified).map(drop)
     }
 }
 
@@ -144,8 +137,9 @@ impl<'de> Deserialize<'de> for Signature {
 /// signature, and most of the same way to the root.
 #[derive(Debug, Default)]
 pub struct Checked {
-    /// The last signatures that held, each behind all that it covers; the latest first.
-    claims: VecDeque<(Hash, DataCenterId, Dot, u8, [u8; SIGNATURE_LEN])>,
+    /// The last signatures that held, each behind all that it covers. Several members pass on the same
+    /// change, each a moment after the other.
+    claims: Recent<(Hash, DataCenterId, Dot, u8, [u8; SIGNATURE_LEN])>,
     /// For each length of an audit path, the last node at its end: its left and its right child, and its hash.
     nodes: [Option<[Hash; 3]>; DEPTH_MAX],
 }
@@ -257,10 +251,6 @@ mod tests {
             assert!(signed(n + 1).check(DC, &first(&key), &[n; 32], &mut checked).is_err());
         }
         assert_eq!(checked.claims.len(), 2, "each was verified once");
-        for n in 3..100 {
-            assert_eq!(signed(n).check(DC, &first(&key), &[n; 32], &mut checked), Ok(()));
-        }
-        assert_eq!(checked.claims.len(), CLAIMS_MAX);
     }
 
     #[test]
