@@ -258,7 +258,7 @@ impl Mesh {
     }
 
     /// The caller knows that a node is back. If the node rests after failed dials, the rest ends,
-    /// and the node is dialled when it is needed.
+    /// and the node is dialled when it is needed. If a dial is under way and fails, another follows.
     pub fn forgive(&self, peer: NodeId) {
         self.pool.forgive(peer);
     }

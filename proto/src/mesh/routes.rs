@@ -45,6 +45,8 @@ struct Route {
     rests_until: Duration,
     /// While a dial of a node that was never met is under way: whether news of the node began it.
     unmet_dial: Option<bool>,
+    /// Whether the node became known to be back after the last dial began.
+    came_back: bool,
     /// How often in a row a path was lost soon after the connection had moved to it.
     falls: u32,
 }
@@ -91,7 +93,7 @@ impl Routes {
         if !on_news && route.rests_until > now {
             return Err(Held::Resting(route.rests_until - now));
         }
-        route.rests_until = Duration::ZERO;
+        (route.rests_until, route.came_back) = (Duration::ZERO, false);
         if !route.whereabouts.is_met {
             self.unmet.take(on_news, now).map_err(Held::Unmet)?;
             route.unmet_dial = Some(on_news);
@@ -113,6 +115,14 @@ impl Routes {
         if failure == Failure::NoAddress {
             self.routes.remove(&id);
         }
+    }
+
+    /// A dial has [failed](Self::dial_failed) to reach a node. If the node came back during that dial,
+    /// the failure says nothing of it: most of the dial's packets were sent while it was away. This then
+    /// begins another dial, and answers `true`.
+    pub fn dials_again(&mut self, id: NodeId, now: Duration) -> bool {
+        let came_back = self.routes.get(&id).is_some_and(|route| route.came_back);
+        came_back && self.begin_dial(id, true, now).is_ok()
     }
 
     /// A connection has passed its hello, whoever dialled; a dial that is under way is over. Tells
@@ -156,7 +166,7 @@ impl Routes {
     /// The node is known to be back: it rests no longer.
     pub fn forgive(&mut self, id: NodeId) {
         if let Some(route) = self.routes.get_mut(&id) {
-            (route.failures, route.rests_until) = (0, Duration::ZERO);
+            (route.failures, route.rests_until, route.came_back) = (0, Duration::ZERO, true);
         }
     }
 

@@ -276,3 +276,20 @@ fn a_connection_wants_to_leave_a_silent_path_a_detour_and_a_worse_address() {
     // The node was never reached at its best address, so that is tried seldom.
     assert!(matches!(want(worse), Want::Better { wait_max: seldom, .. } if seldom > wait_max));
 }
+
+#[test]
+fn a_failed_dial_is_repeated_once_if_its_node_came_back_meanwhile() {
+    let (mut routes, now) = (Routes::default(), Duration::ZERO);
+    let fail = |routes: &mut Routes| {
+        routes.dial_failed(IDS[0], Failure::Unreached, now, 0.5);
+        routes.dials_again(IDS[0], now)
+    };
+    routes.begin_dial(IDS[0], false, now).unwrap();
+    routes.forgive(IDS[0]);
+    assert!(fail(&mut routes));
+    assert!(!fail(&mut routes), "the second dial counts");
+
+    routes.forgive(IDS[0]);
+    routes.begin_dial(IDS[0], false, now).unwrap();
+    assert!(!fail(&mut routes), "it was back before the dial began");
+}

@@ -253,9 +253,13 @@ impl Pool {
                 }
             })?;
             let mark = table.dials.entry(id).or_default().mark.clone();
-            tokio::spawn(self.clone().dial(id, mark));
+            self.spawn_dial(id, mark);
         }
         Ok(table.dials.entry(id).or_default())
+    }
+
+    fn spawn_dial(self: &Arc<Self>, id: NodeId, mark: Arc<()>) {
+        tokio::spawn(self.clone().dial(id, mark));
     }
 
     async fn dial(self: Arc<Self>, id: NodeId, mark: Arc<()>) {
@@ -436,8 +440,15 @@ impl Pool {
     }
 
     /// A dial failed: those who waited for it are told, and the node rests. If the node has
-    /// connected to us meanwhile, it does not rest, and no event is sent.
-    fn fail(&self, id: NodeId, mark: &Arc<()>, addresses: Vec<Address>, error: DialError) {
+    /// connected to us meanwhile, it does not rest, and no event is sent. If it came back meanwhile,
+    /// it is dialled once more first.
+    fn fail(
+        self: &Arc<Self>,
+        id: NodeId,
+        mark: &Arc<()>,
+        addresses: Vec<Address>,
+        error: DialError,
+    ) {
         self.counters.dials_failed.add(1);
         tracing::debug!(peer = %id.short(), %error, "a dial failed");
         if let DialError::Refused(refusal) = &error {
@@ -448,6 +459,11 @@ impl Pool {
             return;
         }
         table.routes.dial_failed(id, error.failure(), self.now(), rand::random());
+        if matches!(error, DialError::Unreachable { .. })
+            && table.routes.dials_again(id, self.now())
+        {
+            return self.spawn_dial(id, mark.clone());
+        }
         match table.routes.has_failed(id) {
             true => table.errors.insert(id, Arc::new(error.clone())),
             false => table.errors.remove(&id),

@@ -104,6 +104,30 @@ async fn a_node_that_fails_rests_longer_each_time_and_a_connection_ends_the_rest
     soon(a.mesh.open(c.id, StreamKind::Sync)).await.unwrap();
 }
 
+/// A dial from the time in which a member was dead failed after its restart. The member was suspected.
+#[tokio::test]
+async fn a_dial_that_began_before_a_node_came_back_does_not_count_against_it() {
+    let world = World::default();
+    let (mut a, b) = (world.member(1), world.member(2));
+    let silent = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let dead = Keypair::from_seed([3; 32]).node_id();
+    for node in [b.id, dead] {
+        world.place(node, vec![silent.local_addr().unwrap()]);
+        a.mesh.seek(node);
+    }
+    until("both are dialled", || a.mesh.totals().dials == 2).await;
+
+    world.place(b.id, vec![b.address()]);
+    a.mesh.forgive(b.id);
+    a.mesh.forgive(dead);
+
+    let first = soon(a.events.recv()).await.unwrap();
+    assert!(matches!(first, Event::Connected { peer, .. } if peer == b.id), "{first:?}");
+    let second = soon(a.events.recv()).await.unwrap();
+    assert!(matches!(second, Event::Unreachable { peer, .. } if peer == dead), "{second:?}");
+    assert_eq!(a.mesh.totals().dials, 4, "each was dialled once more, and no more");
+}
+
 #[tokio::test]
 async fn a_socket_of_both_families_is_reached_and_shown_by_ipv4() {
     let world = World::default();
