@@ -7,6 +7,7 @@ use std::sync::Arc;
 use peerage_proto::access::Caller;
 use peerage_proto::address::Address;
 use peerage_proto::api::members::{Lag, ListLag, ListMembers, Member, MemberState};
+use peerage_proto::api::node::MemberCounts;
 use peerage_proto::guests::Marks;
 use peerage_proto::id::NodeId;
 use peerage_proto::isolation::Sight;
@@ -54,6 +55,33 @@ pub(super) fn members(node: &Node) -> Vec<Member> {
     members
 }
 
+/// How many members are in each state. This costs far less than [`members`].
+pub(super) fn counts(node: &Node) -> MemberCounts {
+    let Some(membership) = node.membership() else { return MemberCounts::default() };
+    let (roster, standings) = (membership.roster(), membership.members.standings());
+    let mut counts = MemberCounts::default();
+    for member in roster.all() {
+        match state_of(member, node.id(), &standings) {
+            MemberState::Alive => counts.alive += 1,
+            MemberState::Suspect => counts.suspect += 1,
+            MemberState::Down => counts.down += 1,
+            MemberState::Left => counts.left += 1,
+            MemberState::Removed => counts.removed += 1,
+            MemberState::Other(_) => {}
+        }
+    }
+    counts
+}
+
+fn state_of(member: &roster::Member, me: NodeId, standings: &Standings) -> MemberState {
+    match member.standing {
+        Standing::Left(_) => MemberState::Left,
+        Standing::Removed(_) => MemberState::Removed,
+        Standing::Member if member.id == me => MemberState::Alive,
+        Standing::Member => shown(standings.get(&member.id).map_or(State::Unknown, |it| it.state)),
+    }
+}
+
 /// What is known of all members at one moment.
 struct View<'a> {
     node: &'a Node,
@@ -91,7 +119,7 @@ impl<'a> View<'a> {
         let blank = Member {
             name: member.name.clone(),
             id: member.id.to_string(),
-            state: MemberState::Suspect,
+            state: state_of(member, self.node.id(), &self.standings),
             is_self: false,
             addresses: member.addresses.iter().map(ToString::to_string).collect(),
             seen_at: member.seen.iter().map(ToString::to_string).collect(),
@@ -128,13 +156,10 @@ impl<'a> View<'a> {
         let unaccepted = self.roster.why_unaccepted(member);
         let blank = Member { accepted: unaccepted.is_none(), unaccepted, ..blank };
         match &member.standing {
-            Standing::Left(ending) => Member {
-                state: MemberState::Left,
-                message: Some(format!("left at {}", rfc3339(ending.at_ms))),
-                ..blank
-            },
+            Standing::Left(ending) => {
+                Member { message: Some(format!("left at {}", rfc3339(ending.at_ms))), ..blank }
+            }
             Standing::Removed(ending) => Member {
-                state: MemberState::Removed,
                 message: joined(
                     [
                         Some(format!(
@@ -158,7 +183,6 @@ impl<'a> View<'a> {
         let board = self.node.notices().board();
         let board = board.borrow();
         Member {
-            state: MemberState::Alive,
             is_self: true,
             version: Some(self.node.version().to_owned()),
             path: "self".into(),
@@ -208,7 +232,6 @@ impl<'a> View<'a> {
         let told = vitals.filter(|_| alive).map_or(&[][..], |v| &v.notices);
         let rtt = peer.as_ref().map(|peer| peer.rtt);
         Member {
-            state: shown(state),
             // The hello tells the version at once, the vitals later; what the vitals tell counts.
             version: vitals
                 .and_then(|v| v.version.clone())

@@ -102,7 +102,7 @@ impl Agent {
             certificates,
             guests: self.guests.inventory(),
             power: self.guests.power.counts(),
-            status: status::status(self, &members).await?,
+            status: status::status(self).await?,
             members,
             mesh: self.node.mesh().totals(),
             peers: self.node.mesh().peers().len(),

@@ -3,11 +3,10 @@
 use peerage_proto::access::Caller;
 use peerage_proto::address::Address;
 use peerage_proto::admission::check::Check;
-use peerage_proto::api::members::{Member, MemberState};
 use peerage_proto::api::node::{
     CheckJoin, ClockStatus, Create, Created, Departure, GetStatus, IdentityReset, Join, JoinCheck,
-    JoinChecks, JoinStep, Joined, Leave, Meet, MemberCounts, Met, Missed, Notice, ResetIdentity,
-    SettingsSummary, Status, Traffic, Web,
+    JoinChecks, JoinStep, Joined, Leave, Meet, Met, Missed, Notice, ResetIdentity, SettingsSummary,
+    Status, Traffic, Web,
 };
 use peerage_proto::api::{ApiError, ErrorCode, Named, node as api};
 use peerage_proto::id::{DataCenterId, NodeId};
@@ -27,12 +26,13 @@ use crate::node::{self, Meeting, Node, NodeError};
 
 impl Serve<GetStatus> for Agent {
     async fn serve(&self, _: &Caller, _: GetStatus) -> Answer<Status> {
-        status(self, &members::members(&self.node)).await
+        status(self).await
     }
 }
 
-/// How a node is doing that has these members.
-pub(super) async fn status(agent: &Agent, members: &[Member]) -> Answer<Status> {
+/// How a node is doing.
+pub(super) async fn status(agent: &Agent) -> Answer<Status> {
+    let counts = members::counts(&agent.node);
     let node = &agent.node;
     let membership = node.membership();
     let mut settings = SettingsSummary::default();
@@ -46,17 +46,6 @@ pub(super) async fn status(agent: &Agent, members: &[Member]) -> Answer<Status> 
             room: room::room(replica, journal_bytes),
         });
         settings = summary.await.map_err(not_written)?;
-    }
-    let mut counts = MemberCounts::default();
-    for member in members {
-        match member.state {
-            MemberState::Alive => counts.alive += 1,
-            MemberState::Suspect => counts.suspect += 1,
-            MemberState::Down => counts.down += 1,
-            MemberState::Left => counts.left += 1,
-            MemberState::Removed => counts.removed += 1,
-            MemberState::Other(_) => {}
-        }
     }
     let notice = node.notice();
     let state = match (&membership, &notice) {
