@@ -47,6 +47,8 @@ struct Route {
     unmet_dial: Option<bool>,
     /// Whether the node became known to be back after the last dial began.
     came_back: bool,
+    /// Whether the last dial repeats one that failed.
+    is_repeat: bool,
     /// How often in a row a path was lost soon after the connection had moved to it.
     falls: u32,
 }
@@ -93,11 +95,11 @@ impl Routes {
         if !on_news && route.rests_until > now {
             return Err(Held::Resting(route.rests_until - now));
         }
-        (route.rests_until, route.came_back) = (Duration::ZERO, false);
         if !route.whereabouts.is_met {
             self.unmet.take(on_news, now).map_err(Held::Unmet)?;
             route.unmet_dial = Some(on_news);
         }
+        (route.rests_until, route.came_back, route.is_repeat) = (Duration::ZERO, false, false);
         if on_news {
             route.failures = 0;
         }
@@ -119,10 +121,13 @@ impl Routes {
 
     /// A dial has [failed](Self::dial_failed) to reach a node. If the node came back during that dial,
     /// the failure says nothing of it: most of the dial's packets were sent while it was away. This then
-    /// begins another dial, and answers `true`.
+    /// begins another dial, and answers `true`. That dial is never repeated, so nobody waits without end
+    /// for a node that is said to come back again and again.
     pub fn dials_again(&mut self, id: NodeId, now: Duration) -> bool {
-        let came_back = self.routes.get(&id).is_some_and(|route| route.came_back);
-        came_back && self.begin_dial(id, true, now).is_ok()
+        let is_due = self.routes.get(&id).is_some_and(|route| route.came_back && !route.is_repeat);
+        let is_begun = is_due && self.begin_dial(id, true, now).is_ok();
+        self.routes.entry(id).and_modify(|route| route.is_repeat = is_begun);
+        is_begun
     }
 
     /// A connection has passed its hello, whoever dialled; a dial that is under way is over. Tells

@@ -287,7 +287,8 @@ fn a_failed_dial_is_repeated_once_if_its_node_came_back_meanwhile() {
     routes.begin_dial(IDS[0], false, now).unwrap();
     routes.forgive(IDS[0]);
     assert!(fail(&mut routes));
-    assert!(!fail(&mut routes), "the second dial counts");
+    routes.forgive(IDS[0]);
+    assert!(!fail(&mut routes), "the second dial counts, whatever is said meanwhile");
 
     routes.forgive(IDS[0]);
     routes.begin_dial(IDS[0], false, now).unwrap();
