@@ -113,6 +113,7 @@ struct Config {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Process {
+    status: Option<String>,
     pid: u32,
     exit_code: Option<i64>,
     started_at: String,
@@ -181,7 +182,14 @@ impl Docker {
             .owner
             .as_ref()
             .map_or_else(|| name.to_owned(), |user| format!("{name}@{user}"));
-        let word = state.unwrap_or_default();
+        // dockerd sends the event `die` before its list shows the end, and no event follows. The
+        // inspection came after the list, and knows of the end.
+        let later = self.inspected.get(&id).and_then(|(_, it)| it.state.status.clone());
+        let runs = |word: &str| !state_of(word).is_off();
+        let (word, network_settings) = match (state.unwrap_or_default(), later) {
+            (listed, Some(inspected)) if runs(&listed) && !runs(&inspected) => (inspected, None),
+            (listed, _) => (listed, network_settings),
+        };
         let mut guest = Guest::new(
             self.site.source.engine,
             &id,
