@@ -55,6 +55,9 @@ const FRAMES_KEPT: usize = 64;
 const PATIENCE: Duration = Duration::from_secs(2);
 const HELD_FOR: Duration = Duration::from_secs(60);
 
+/// How many of a hundred pushes name a wrong floor. Their changes wait for a while.
+const WRONG_FLOOR_PERCENT: u64 = 10;
+
 /// A number that no writer reaches.
 const FAR: u64 = 1 << 50;
 
@@ -153,6 +156,8 @@ pub(crate) struct Intruder {
     said: VecDeque<Bytes>,
     guests: Vec<NodeId>,
     invites: usize,
+    /// Whether some of its pushes name a wrong floor.
+    names_wrong_floors: bool,
     done: BTreeMap<Deed, usize>,
 }
 
@@ -168,6 +173,7 @@ impl Intruder {
             said: VecDeque::new(),
             guests: Vec::new(),
             invites: 0,
+            names_wrong_floors: true,
             done: BTreeMap::new(),
             hostile,
         }
@@ -198,17 +204,33 @@ impl Intruder {
         names
     }
 
+    /// Renames members, invites, lets guests in and writes a setting, so that all members take it.
+    /// It must still be connected.
+    pub(crate) fn leaves_traces(&mut self) {
+        self.names_wrong_floors = false;
+        for deed in [Deed::Renames, Deed::Invites, Deed::LetsInGuests] {
+            self.commit(deed);
+        }
+        let written = self.write_own();
+        self.push(written.as_slice());
+        self.names_wrong_floors = true;
+    }
+
     /// Ends it. Answers with how often it did what.
     pub(crate) fn done(self) -> BTreeMap<Deed, usize> {
         self.done
     }
 
-    /// Does one thing.
+    /// Does one thing. It may reach nobody: the intruder refuses dials, and closes its connections.
     pub(crate) fn strike(&mut self, deed: Deed) {
         *self.done.entry(deed).or_default() += 1;
         if self.dice.chance(10) {
             self.listen();
         }
+        self.commit(deed);
+    }
+
+    fn commit(&mut self, deed: Deed) {
         match deed {
             Deed::FloodsWithNews => {
                 let count = self.dice.between(100, 1_000);
@@ -400,8 +422,8 @@ impl Intruder {
 
     fn frame(&mut self, changes: Vec<ByteBuf>) -> Bytes {
         let (relay, receipt) = (self.dice.chance(50), self.dice.chance(50));
-        // Where it stands on another floor than the others, its changes wait for a while.
-        let floor = if self.dice.chance(90) { 0 } else { self.dice.draw() };
+        let is_wrong = self.names_wrong_floors && self.dice.chance(WRONG_FLOOR_PERCENT);
+        let floor = if is_wrong { self.dice.draw() } else { 0 };
         PushFrame::Changes { changes, relay, receipt, floor }.encode().into()
     }
 

@@ -44,6 +44,10 @@ const MEMORY_PER_BYTE: f64 = 4.5;
 /// How long all may take to hold the same once the intruder is out.
 const ALIKE_WITHIN: Duration = Duration::from_secs(90);
 
+/// What the history must say of the intruder. It begins with these deeds, since a deed at a random
+/// moment may reach nobody.
+const TRACES: [&str; 4] = ["gave ", "made the invitation", "let guest", OWN];
+
 #[test]
 fn an_owned_host_harms_no_other_and_what_it_did_is_taken_back() {
     let seed = env::var("PEERAGE_SEED").ok().and_then(|seed| seed.parse().ok());
@@ -58,11 +62,13 @@ fn an_owned_host_harms_no_other_and_what_it_did_is_taken_back() {
     let mut intruder =
         Intruder::new(Hostile::takes_over(&mut owned, Manner::Welcomes), seed.into());
     let used_up = intruder.uses_up_its_removals();
+    intruder.leaves_traces();
     eventually("all know whom it removed alone", LATER, || {
         let knows = |agent: &Agent| used_up.iter().all(|name| agent.state_of(name) == "removed");
         let late = fleet.iter().find(|agent| !knows(agent));
         late.map_or(Ok(()), |agent| Err(agent.members()))
     });
+    eventually("its first deeds are listed", LATER, || is_all_listed(&fleet[1], &id));
 
     let kept = Writers::write_during(&fleet, || {
         go_on(&mut intruder, &fleet, &mut verdicts, Dice::new(seed.into()));
@@ -70,8 +76,7 @@ fn an_owned_host_harms_no_other_and_what_it_did_is_taken_back() {
         fleet[0].cli(&["remove", &id, "--force"]).exits(0);
         fleet.all_see(owned.name(), &["removed"], LATER);
     });
-    let done = intruder.done();
-    println!("{done:?}");
+    println!("{:?}", intruder.done());
     println!("{kept}");
 
     eventually("all honest nodes hold the same", ALIKE_WITHIN, || all_hold_the_same(&fleet));
@@ -85,17 +90,7 @@ fn an_owned_host_harms_no_other_and_what_it_did_is_taken_back() {
     println!("MB more, and those that all settings with their history take: {grown:?}");
     assert!(grown.iter().all(|(more, kept)| more - kept < MORE_BYTES / 1e6), "{grown:?}");
 
-    let listed = fleet[1].cli(&["settings", "history", "--by", &id]).exits(0).stdout;
-    for (deed, said) in [
-        (Deed::FloodsWithNews, OWN),
-        (Deed::LetsInGuests, &*format!("let {GUEST}")),
-        (Deed::Invites, "made the invitation"),
-        (Deed::Renames, "gave "),
-    ] {
-        // What it says with a floor on which nobody stands is not taken: one deed in ten is lost.
-        let is_listed = listed.contains(said) || done.get(&deed).is_none_or(|times| *times < 5);
-        assert!(is_listed, "{said}: {listed:.2000}");
-    }
+    assert_eq!(is_all_listed(&fleet[1], &id), Ok(()));
     // A field whose earlier value nobody keeps stays, and is named.
     let told = fleet[1].cli(&["settings", "revert", "--by", &id, "--since", "ever"]);
     println!("taken back: {:.500}", told.stderr);
@@ -107,6 +102,13 @@ fn an_owned_host_harms_no_other_and_what_it_did_is_taken_back() {
     until("nothing else is left of its settings", LATER, left, Vec::is_empty);
     eventually("all hold the same again", ALIKE_WITHIN, || all_hold_the_same(&fleet));
     kept.are_all_on(&fleet);
+}
+
+/// Checks that an agent's history of the owned node shows all [`TRACES`].
+fn is_all_listed(agent: &Agent, id: &str) -> Result<(), String> {
+    let listed = agent.cli(&["settings", "history", "--by", id]).exits(0).stdout;
+    let missing = TRACES.iter().find(|words| !listed.contains(*words));
+    missing.map_or(Ok(()), |words| Err(format!("{words:?} is missing: {listed:.2000}")))
 }
 
 /// How many bytes an agent keeps of the settings, their history and all records.
