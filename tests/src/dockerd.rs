@@ -40,6 +40,8 @@ pub enum Mood {
     Nonsense,
     /// It ends its events in the middle of a line.
     CutEvents,
+    /// Its list shows each container as running, as that of dockerd does just after the event `die`.
+    StaleList,
 }
 
 /// A dockerd. Dropping it stops it.
@@ -277,9 +279,10 @@ impl State {
         let listed = |(name, container): (&String, &Container)| {
             let [.., high, low] = container.number.to_be_bytes();
             let network = json!({"IPAddress": format!("172.17.{high}.{low}"), "MacAddress": format!("02:42:ac:11:{high:02x}:{low:02x}")});
+            let state = if self.mood == Mood::StaleList { "running" } else { &container.state };
             json!({
                 "Id": container.id(), "Names": [format!("/{name}")], "Image": "registry.example.org/shop/app:2.8",
-                "State": container.state, "Labels": container.labels, "NetworkSettings": {"Networks": {"bridge": network}},
+                "State": state, "Labels": container.labels, "NetworkSettings": {"Networks": {"bridge": network}},
             })
         };
         self.containers.iter().map(listed).collect()
@@ -327,7 +330,7 @@ impl State {
     }
 }
 
-fn inspected(Container { since, labels, .. }: &Container) -> Value {
+fn inspected(Container { state, since, labels, .. }: &Container) -> Value {
     let at = format!("2026-01-01T{:02}:{:02}:{:02}Z", since / 3600, since / 60 % 60, since % 60);
-    json!({"State": {"StartedAt": at, "FinishedAt": at, "ExitCode": 0, "Pid": labels["pid"].as_str().and_then(|pid| pid.parse::<u32>().ok()).unwrap_or(0)}})
+    json!({"State": {"Status": state, "StartedAt": at, "FinishedAt": at, "ExitCode": 0, "Pid": labels["pid"].as_str().and_then(|pid| pid.parse::<u32>().ok()).unwrap_or(0)}})
 }

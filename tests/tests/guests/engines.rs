@@ -66,6 +66,19 @@ fn of_500_containers_only_the_one_that_changes_is_inspected_again() {
 }
 
 #[test]
+fn a_container_that_died_is_shown_as_stopped_while_the_list_of_its_engine_lags() {
+    let dockerd = Dockerd::with(&["web"]);
+    let agent = alone(&dockerd);
+    shows(&agent, "web", |web| web["state"] == "running");
+
+    dockerd.behave(Mood::StaleList);
+    dockerd.set("web", "exited");
+
+    let web = shows(&agent, "web", |web| web["state"] == "stopped");
+    assert_eq!((&web["engine_state"], &web["addresses"]), (&json!("exited (0)"), &json!([])));
+}
+
+#[test]
 fn an_answer_of_100_mb_or_of_nonsense_leaves_the_last_guests_with_their_age() {
     let dockerd = Dockerd::with(&["web"]);
     let agent = alone(&dockerd);
