@@ -88,7 +88,7 @@ impl Liveness {
     pub(super) fn hear_goodbye(&mut self, from: NodeId, datagram: &[u8]) -> Result<(), Refused> {
         let goodbye = Goodbye::parse(datagram).ok_or(Refused::Malformed)?;
         let life = goodbye.life;
-        let seat = self.table.seat(&life.node).filter(|_| life.is_credible());
+        let seat = self.table.seat(&life.node).filter(|_| life.is_credible(self.wall_ms));
         let seat = seat.filter(|_| self.table.seat(&from).is_some()).ok_or(Refused::Stranger)?;
         let known = self.table.claim(seat).map(|claim| claim.life);
         let passed_on = self.notes.get(&life.node).and_then(|note| note.goodbye);

@@ -34,7 +34,7 @@ impl Liveness {
     fn require_member(&self, life: &Life) -> Result<(), Refused> {
         self.table
             .seat(&life.node)
-            .filter(|_| life.is_credible())
+            .filter(|_| life.is_credible(self.wall_ms))
             .map(drop)
             .ok_or(Refused::Stranger)
     }
@@ -174,7 +174,7 @@ impl Liveness {
         if node == self.life.node {
             return self.object(claim);
         }
-        if !claim.life.is_credible() {
+        if !claim.life.is_credible(self.wall_ms) {
             return;
         }
         let Some(seat) = self.table.seat(&node) else { return self.keep_early(from, claim) };

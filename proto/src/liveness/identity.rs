@@ -7,9 +7,9 @@ use crate::id::NodeId;
 /// it, so the node's real life always wins. It is used to address a node, and never spread.
 pub(super) const BOOT_UNMET: u64 = 0;
 
-/// Boot numbers from here on are taken for nonsense: no agent starts so often, and a node that is
-/// told of one must not adopt it.
-const BOOT_MAX: u64 = u64::MAX >> 1;
+/// The largest boot number that is believed while the clock shows 1970. Agents count their starts
+/// from the seconds of their clocks, and stay far below it.
+const BOOT_MAX_IN_1970: u64 = 1 << 40;
 
 /// A node in one of its lives. Down is terminal for a life and never for a node: the life with the
 /// larger (boot, renewal) wins.
@@ -29,24 +29,22 @@ impl Life {
         Self { node, boot: BOOT_UNMET, renewal: 0 }
     }
 
-    /// The life that a node takes up when it hears others speak of `other`, a later life of its
-    /// own: its disk was rolled back, and its boot number with it. `None` where `other` is not
-    /// later.
-    pub(super) fn beyond(&self, other: &Self) -> Option<Self> {
-        let later = (other.boot, other.renewal) > (self.boot, self.renewal);
-        (later && other.boot < BOOT_MAX).then(|| other.successor()).flatten()
+    /// Whether this life is believed when the clock shows `wall_ms`, in milliseconds since 1970.
+    ///
+    /// The largest boot number grows by one each millisecond. If it were fixed, a member could spread
+    /// the last life of another as down, and that node could take up no later one.
+    pub(super) fn is_credible(&self, wall_ms: u64) -> bool {
+        let boot_max = BOOT_MAX_IN_1970.saturating_add(wall_ms);
+        self.boot != BOOT_UNMET && self.boot <= boot_max && self.renewal < u32::MAX
     }
 
-    /// Whether an agent can have this life: no agent reaches a boot number from [`BOOT_MAX`] on, or
-    /// takes up the last renewal. A member that spread such a life as down would keep the node
-    /// down.
-    pub(super) fn is_credible(&self) -> bool {
-        self.boot != BOOT_UNMET && self.boot < BOOT_MAX && self.renewal < u32::MAX
-    }
-
-    /// The life that the node takes up when it was declared down wrongly.
-    pub(super) fn successor(&self) -> Option<Self> {
-        Some(Self { renewal: self.renewal.checked_add(1)?, ..*self })
+    /// The life that the node takes up when this one was declared down wrongly. After the last
+    /// renewal comes the next boot number.
+    pub(super) fn successor(&self) -> Self {
+        match self.renewal.saturating_add(1) {
+            u32::MAX => Self { boot: self.boot.saturating_add(1), renewal: 0, ..*self },
+            renewal => Self { renewal, ..*self },
+        }
     }
 }
 

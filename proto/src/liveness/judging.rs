@@ -77,16 +77,14 @@ impl Liveness {
     /// Takes up a later life if a peer speaks of a life of this node that is later than the present
     /// one: this node's disk and boot number were rolled back, and nobody would listen to it.
     pub(super) fn outlive(&mut self, told: &Life) {
-        if let Some(life) = self.life.beyond(told) {
-            self.take_up(life);
+        if *told > self.life && told.is_credible(self.wall_ms) {
+            self.take_up(told.successor());
         }
     }
 
     /// Takes up the next life, since the present one was declared down.
     pub(super) fn renew(&mut self) {
-        if let Some(life) = self.life.successor() {
-            self.take_up(life);
-        }
+        self.take_up(self.life.successor());
     }
 
     fn take_up(&mut self, life: Life) {

@@ -99,6 +99,8 @@ pub struct Liveness {
     life: Life,
     incarnation: Incarnation,
     now: Duration,
+    /// The wall clock at the latest input. It only bounds which lives are believed.
+    wall_ms: u64,
     /// When the roster first named other members.
     started: Duration,
     rng: StdRng,
@@ -125,6 +127,7 @@ impl Liveness {
             life: Life { node: me, boot: boot.max(BOOT_UNMET + 1), renewal: 0 },
             incarnation: 0,
             now: Duration::ZERO,
+            wall_ms: 0,
             started: Duration::ZERO,
             rng,
             timers: Timers::default(),
@@ -228,6 +231,7 @@ impl Liveness {
     fn wake(&mut self, now: Now) -> bool {
         // A clock that goes back is a mistake of the shell; standing still is the harmless reading.
         self.now = self.now.max(now.mono);
+        self.wall_ms = now.wall_ms;
         self.timers.notice_stall(self.now);
         !self.gone
     }

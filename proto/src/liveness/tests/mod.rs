@@ -23,22 +23,30 @@ fn all_see_all_soon_after_a_cold_start() {
     }
 }
 
+/// The median and the worst time until all know of a death, in 40 networks. `refusing` says whether
+/// the host of the killed node lives on.
+fn detection(nodes: usize, refusing: bool) -> (Duration, Duration) {
+    let mut times = Vec::new();
+    for seed in 0..40_u32 {
+        let mut net = Network::settled(seed.into(), nodes);
+        // The node dies at any moment between two beats.
+        net.run(seed * 37 * MS);
+        net.refusing = refusing;
+        net.kill(0);
+        let took = net.until(6 * SECOND, |net| net.survivors_say(0, State::Down));
+        times.push(took.expect("down on all"));
+    }
+    times.sort_unstable();
+    println!("{nodes} nodes: median {:?}, worst {:?}", times[20], times[39]);
+    (times[20], times[39])
+}
+
 #[test]
 fn a_killed_node_is_down_on_all_survivors_in_time() {
     for nodes in [3, 5, 10, 32] {
-        let mut times = Vec::new();
-        for seed in 0..40 {
-            let mut net = Network::settled(seed, nodes);
-            // The node dies at any moment between two probes.
-            net.run(u32::try_from(seed).expect("small") * 17 * MS);
-            net.kill(0);
-            let took = net.until(6 * SECOND, |net| net.survivors_say(0, State::Down));
-            times.push(took.expect("down on all"));
-        }
-        times.sort_unstable();
-        println!("{nodes} nodes: median {:?}, worst {:?}", times[20], times[39]);
-        assert!(times[20] <= 1_600 * MS, "{nodes} nodes: median {:?}", times[20]);
-        assert!(times[39] <= 2_100 * MS, "{nodes} nodes: worst {:?}", times[39]);
+        let (median, worst) = detection(nodes, false);
+        assert!(median <= 1_600 * MS, "{nodes} nodes: median {median:?}");
+        assert!(worst <= 2_100 * MS, "{nodes} nodes: worst {worst:?}");
     }
 }
 
@@ -74,19 +82,9 @@ fn a_refused_port_makes_it_faster() {
 #[test]
 fn a_kill_on_a_living_host_is_known_to_all_before_silence_would_tell() {
     for nodes in [3, 10, 32] {
-        let mut times = Vec::new();
-        for seed in 0..40 {
-            let mut net = Network::settled(seed, nodes);
-            net.run(37 * MS * u32::try_from(seed).expect("small"));
-            net.refusing = true;
-            net.kill(0);
-            let took = net.until(6 * SECOND, |net| net.survivors_say(0, State::Down));
-            times.push(took.expect("down on all"));
-        }
-        times.sort_unstable();
-        println!("{nodes} nodes: median {:?}, worst {:?}", times[20], times[39]);
-        assert!(times[20] <= 550 * MS, "{nodes} nodes: median {:?}", times[20]);
-        assert!(times[39] <= 2_000 * MS, "{nodes} nodes: worst {:?}", times[39]);
+        let (median, worst) = detection(nodes, true);
+        assert!(median <= 550 * MS, "{nodes} nodes: median {median:?}");
+        assert!(worst <= 2_000 * MS, "{nodes} nodes: worst {worst:?}");
     }
 }
 
@@ -232,6 +230,30 @@ fn nobody_is_put_out_by_another_members_word() {
     net.run(SECOND);
     net.assert_all(State::Alive);
     assert_eq!(net.downs, 0);
+}
+
+#[test]
+fn no_life_that_another_member_makes_up_keeps_a_node_down() {
+    let latest = |net: &Network| (1 << 40) + net.now().wall_ms;
+    let boots: [&dyn Fn(&Network) -> u64; 4] =
+        [&|_| 1, &latest, &|_| (u64::MAX >> 1) - 1, &|_| u64::MAX];
+    for (boot, renewal) in boots.iter().flat_map(|boot| [(boot, u32::MAX - 1), (boot, u32::MAX)]) {
+        let mut net = Network::settled(26, 5);
+        let life = Life { node: id(1), boot: boot(&net), renewal };
+        for to in [0, 1, 3, 4] {
+            let told = net.gossip(2, to, Claim { life, incarnation: 0, state: State::Down });
+            let now = net.now();
+            let outputs = net.core(to).heard(now, id(2), &told).expect("it is well-formed");
+            net.take(to, outputs);
+        }
+        net.run(5 * SECOND);
+        assert_eq!(net.downs, 0, "{life:?}");
+
+        net.kill(1);
+        net.until(5 * SECOND, |net| net.survivors_say(1, State::Down)).expect("down on all");
+        net.start(1, 2);
+        assert!(net.until(3 * SECOND, |net| net.all(State::Alive)).is_some(), "{life:?}");
+    }
 }
 
 /// The node itself reaches only one member.

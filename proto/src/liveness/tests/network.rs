@@ -101,7 +101,7 @@ impl Network {
     }
 
     pub(super) fn now(&self) -> Now {
-        Now { mono: self.mono, wall_ms: 0 }
+        Now { mono: self.mono, wall_ms: self.mono.as_millis() as u64 }
     }
 
     pub(super) fn core(&mut self, node: usize) -> &mut Liveness {
