@@ -90,7 +90,7 @@ pub(super) async fn compare_digests(
 ) {
     let mut from = from.lock().await;
     let room = Arc::new(Semaphore::new(SESSIONS_BEGUN_MAX));
-    let (started, mut differences) = (Instant::now(), Differences::new(Duration::ZERO));
+    let (started, mut differences) = (Instant::now(), Differences::default());
     let mut tell_at = started + drawn(COMPARE_EVERY);
     // The digest that is being told, and how often it still will be.
     let (mut told, mut tellings) = (String::new(), 0);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use peerage_proto::id::NodeId;
 use peerage_proto::liveness::{Evidence, State};
-use peerage_proto::replica::occasions::{Meeting, Meetings as Past};
+use peerage_proto::replica::occasions::{self, Meeting};
 use peerage_proto::wire::CloseCode;
 use tokio::sync::Semaphore;
 use tokio::sync::broadcast::error::RecvError;
@@ -40,7 +40,7 @@ impl Meetings {
         let room = Arc::new(Semaphore::new(SESSIONS_MAX));
         let mut events = self.mesh.events();
         let connected = self.mesh.peers();
-        let mut past = Past::new(self.members.me);
+        let mut past = occasions::Meetings::new(self.members.me);
         let connected = connected.into_iter();
         connected.for_each(|connected| self.meet(connected.peer, None, &room, &mut past));
         loop {
@@ -77,7 +77,13 @@ impl Meetings {
 
     /// Takes note of a peer that is connected now; `theirs` is the digest in its hello. `room`
     /// bounds how many of the sessions that begin here run at once.
-    fn meet(&self, peer: NodeId, theirs: Option<String>, room: &Arc<Semaphore>, past: &mut Past) {
+    fn meet(
+        &self,
+        peer: NodeId,
+        theirs: Option<String>,
+        room: &Arc<Semaphore>,
+        past: &mut occasions::Meetings,
+    ) {
         if !self.members.roster().is_current(&peer) {
             // The peer was put out between its hello and now.
             return self.mesh.close(peer, CloseCode::Removed, "no longer a member");
@@ -103,7 +109,7 @@ impl Meetings {
     }
 
     /// Tells the failure detector what the end of a connection says of the peer.
-    fn part(&self, peer: NodeId, reason: &DisconnectReason, past: &mut Past) {
+    fn part(&self, peer: NodeId, reason: &DisconnectReason, past: &mut occasions::Meetings) {
         let roster = self.members.roster();
         past.retain(|node| roster.is_current(node));
         match reason {

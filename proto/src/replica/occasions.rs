@@ -84,8 +84,8 @@ pub enum Partner {
     DrawnOr(NodeId),
 }
 
-/// The members that told another digest than this node's.
-#[derive(Debug)]
+/// The members that told another digest than this node's. All times count from when this was made.
+#[derive(Debug, Default)]
 pub struct Differences {
     differing: BTreeMap<NodeId, Difference>,
     /// When this node last agreed with a member, or ran a session because it agreed with none.
@@ -102,11 +102,6 @@ struct Difference {
 }
 
 impl Differences {
-    /// No differences. All times are of one monotonic clock.
-    pub fn new(now: Duration) -> Self {
-        Self { differing: BTreeMap::new(), agreed: now }
-    }
-
     /// Some member is known to hold what this node holds; `peer` is that member, where it has just said so.
     pub fn agreed(&mut self, now: Duration, peer: Option<NodeId>) {
         self.agreed = now;
@@ -186,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_difference_brings_a_session_only_if_it_stands_for_a_second() {
-        let mut differences = Differences::new(Duration::ZERO);
+        let mut differences = Differences::default();
         (1..=2).for_each(|peer| differences.differs(SECOND, node(peer), b"b", b"a"));
         differences.agreed(SECOND, Some(node(1)));
         assert_eq!(differences.due(SECOND, b"a", true), None);
@@ -200,7 +195,7 @@ mod tests {
 
     #[test]
     fn a_node_that_changes_all_the_time_runs_one_session_in_ten_seconds() {
-        let mut differences = Differences::new(Duration::ZERO);
+        let mut differences = Differences::default();
         let mut sessions = Vec::new();
         for second in 0..40_u8 {
             let (now, has_room) = (SECOND * second.into(), second != 22);
