@@ -15,9 +15,10 @@ use peerage_proto::id::NodeId;
 use peerage_proto::identity::Keypair;
 use peerage_proto::liveness::{Evidence, Liveness, LivenessEvent, Outputs, Standing};
 use peerage_proto::overlay::Kept;
-use peerage_proto::time::Now;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
+
+use crate::host::clock::Clock;
 
 /// How many datagrams may wait for the task.
 pub const INBOX_LEN: usize = 1_024;
@@ -88,13 +89,13 @@ pub struct LivenessHandle {
 }
 
 impl LivenessHandle {
-    /// Starts the task for the node with this key. It tells `kept` whom the node keeps. `start` is the
-    /// zero of the times in [`Standing`]; `inbox` should hold [`INBOX_LEN`] datagrams.
+    /// Starts the task for the node with this key. It tells `kept` whom the node keeps. The times in
+    /// [`Standing`] are those of `clock`; `inbox` should hold [`INBOX_LEN`] datagrams.
     pub fn spawn(
         key: Keypair,
         core: Liveness,
         kept: watch::Sender<Kept>,
-        start: Instant,
+        clock: Clock,
         members: watch::Receiver<BTreeSet<NodeId>>,
         inbox: mpsc::Receiver<Heard>,
         datagrams: impl Datagrams,
@@ -111,12 +112,12 @@ impl LivenessHandle {
             differing: differing_tx,
             beat: None,
             key,
-            start,
+            clock,
             datagrams,
             standings: standings_tx,
             health: health_tx,
             events: events.clone(),
-            published: start,
+            published: clock.zero(),
             unpublished: false,
             untold: Vec::new(),
         };
@@ -189,7 +190,7 @@ struct Task<D> {
     /// The member that got the latest beat, and how often it had confirmed packets before.
     beat: Option<(NodeId, u64)>,
     key: Keypair,
-    start: Instant,
+    clock: Clock,
     datagrams: D,
     standings: watch::Sender<Standings>,
     health: watch::Sender<u32>,
@@ -211,7 +212,7 @@ impl<D: Datagrams> Task<D> {
         self.teach(&members.borrow_and_update().clone());
         let mut batch = Vec::with_capacity(BATCH_MAX);
         loop {
-            let deadline = self.core.next_deadline().map(|deadline| self.start + deadline);
+            let deadline = self.core.next_deadline().map(|deadline| self.clock.zero() + deadline);
             // Datagrams are handled before alarms: after a stall, the answers of members that would
             // be accused wait in the inbox.
             tokio::select! {
@@ -219,20 +220,20 @@ impl<D: Datagrams> Task<D> {
                 command = commands.recv() => match command {
                     Some(Command::Met(node)) => {
                         if let Some((_, rtt)) = self.datagrams.confirmations(node) {
-                            let outputs = self.core.met(self.now(), node, rtt);
+                            let outputs = self.core.met(self.clock.now(), node, rtt);
                             self.carry_out(outputs);
                         }
                     }
                     Some(Command::Evidence(node, evidence)) => {
-                        let outputs = self.core.evidence(self.now(), node, evidence);
+                        let outputs = self.core.evidence(self.clock.now(), node, evidence);
                         self.carry_out(outputs);
                     }
                     Some(Command::Left(node)) => {
-                        let outputs = self.core.left(self.now(), node);
+                        let outputs = self.core.left(self.clock.now(), node);
                         self.carry_out(outputs);
                     }
                     Some(Command::Goodbye(done)) => {
-                        let outputs = self.core.goodbye(self.now(), &self.key);
+                        let outputs = self.core.goodbye(self.clock.now(), &self.key);
                         self.carry_out(outputs);
                         let _ = done.send(());
                         return;
@@ -248,7 +249,7 @@ impl<D: Datagrams> Task<D> {
                     }
                     self.core.mark(self.mark.load(Ordering::Relaxed));
                     for Heard { from, bytes } in batch.drain(..) {
-                        match self.core.heard(self.now(), from, &bytes) {
+                        match self.core.heard(self.clock.now(), from, &bytes) {
                             Ok(outputs) => self.carry_out(outputs),
                             Err(refused) => {
                                 tracing::debug!(%from, %refused, "a liveness datagram was refused");
@@ -277,13 +278,8 @@ impl<D: Datagrams> Task<D> {
         }
     }
 
-    fn now(&self) -> Now {
-        // The detector reads no wall clock.
-        Now { mono: self.start.elapsed(), wall_ms: 0 }
-    }
-
     fn expire_if_due(&mut self) {
-        let now = self.now();
+        let now = self.clock.now();
         if self.core.next_deadline().is_some_and(|deadline| deadline <= now.mono) {
             if let Some((node, before)) = self.beat.take()
                 && let Some((count, rtt)) = self.datagrams.confirmations(node)
@@ -302,7 +298,7 @@ impl<D: Datagrams> Task<D> {
     }
 
     fn teach(&mut self, members: &BTreeSet<NodeId>) {
-        let outputs = self.core.members(self.now(), members.iter().copied().collect());
+        let outputs = self.core.members(self.clock.now(), members.iter().copied().collect());
         self.carry_out(outputs);
         self.kept.send_replace(self.core.kept().clone());
         self.publish();
@@ -381,7 +377,7 @@ mod tests {
         let rng = StdRng::seed_from_u64(u64::from(node));
         let (core, kept) = (Liveness::new(id_of_me, boot, KEPT_MAX, rng), watch::Sender::default());
         let handle =
-            LivenessHandle::spawn(key(node), core, kept, Instant::now(), members, inbox, send);
+            LivenessHandle::spawn(key(node), core, kept, Clock::start(), members, inbox, send);
         Node { id: id_of_me, handle, _members: members_tx }
     }
 
@@ -435,6 +431,13 @@ mod tests {
             let standing = until(node, id(0), State::Alive, Duration::from_secs(4)).await;
             assert_eq!(standing.boot, Some(2));
         }
+    }
+
+    /// A node has such a life after a member has made up the latest life that was believed.
+    #[tokio::test(start_paused = true)]
+    async fn the_largest_boot_number_that_is_believed_has_grown_since_1970() {
+        let inboxes = Inboxes::default();
+        settle(&[start(0, (1 << 40) + 1, 2, &inboxes), start(1, 1, 2, &inboxes)]).await;
     }
 
     #[tokio::test(start_paused = true)]

@@ -94,7 +94,7 @@ impl Membership {
             parts.key.clone(),
             Liveness::new(me, parts.boot, parts.connections, StdRng::seed_from_u64(rand::random())),
             keeps,
-            clock.zero(),
+            clock,
             others.subscribe(),
             datagrams,
             MeshDatagrams(mesh.clone()),
