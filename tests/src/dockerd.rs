@@ -42,6 +42,8 @@ pub enum Mood {
     CutEvents,
     /// Its list shows each container as running, as that of dockerd does just after the event `die`.
     StaleList,
+    /// As [`StaleList`](Self::StaleList), until it has failed to inspect a container.
+    StaleUntilInspected,
 }
 
 /// A dockerd. Dropping it stops it.
@@ -247,6 +249,10 @@ impl Shared {
                     (200, "<html>".to_owned())
                 }
                 ["containers", "json"] => (200, state.list().to_string()),
+                ["containers", _, "json"] if state.mood == Mood::StaleUntilInspected => {
+                    state.mood = Mood::Well;
+                    (500, json!({"message": "not now"}).to_string())
+                }
                 ["containers", id, verb] => {
                     match state.containers.iter().find(|(_, it)| it.id() == id) {
                         None => (404, json!({"message": "No such container"}).to_string()),
@@ -279,7 +285,8 @@ impl State {
         let listed = |(name, container): (&String, &Container)| {
             let [.., high, low] = container.number.to_be_bytes();
             let network = json!({"IPAddress": format!("172.17.{high}.{low}"), "MacAddress": format!("02:42:ac:11:{high:02x}:{low:02x}")});
-            let state = if self.mood == Mood::StaleList { "running" } else { &container.state };
+            let is_stale = matches!(self.mood, Mood::StaleList | Mood::StaleUntilInspected);
+            let state = if is_stale { "running" } else { &container.state };
             json!({
                 "Id": container.id(), "Names": [format!("/{name}")], "Image": "registry.example.org/shop/app:2.8",
                 "State": state, "Labels": container.labels, "NetworkSettings": {"Networks": {"bridge": network}},

@@ -59,7 +59,7 @@ pub(super) struct Docker {
     prefix: String,
     /// By id: the state in which a container was inspected, and what that told.
     inspected: BTreeMap<String, (String, Inspected)>,
-    /// Whether the last list had no time to inspect all containers.
+    /// Whether the last list must be read again: it had no time to inspect all containers, or an inspection failed.
     is_behind: bool,
     /// The ids of the containers that events were about.
     events: Option<(mpsc::Receiver<String>, AbortOnDropHandle<()>)>,
@@ -294,6 +294,8 @@ impl Driver for Docker {
                 break;
             }
             let inspected = timeout(INSPECT_MAX, self.inspect(id)).await.ok().and_then(Result::ok);
+            // Only the inspection or a later list knows of a container that has just died.
+            self.is_behind |= inspected.is_none();
             let failed = Inspected { failed: Some(Instant::now()), ..Inspected::default() };
             self.inspected.insert(id.to_owned(), (state.to_owned(), inspected.unwrap_or(failed)));
         }

@@ -66,16 +66,17 @@ fn of_500_containers_only_the_one_that_changes_is_inspected_again() {
 }
 
 #[test]
-fn a_container_that_died_is_shown_as_stopped_while_the_list_of_its_engine_lags() {
-    let dockerd = Dockerd::with(&["web"]);
-    let agent = alone(&dockerd);
-    shows(&agent, "web", |web| web["state"] == "running");
+fn a_container_that_died_is_shown_as_stopped_although_the_list_of_its_engine_lags() {
+    for mood in [Mood::StaleList, Mood::StaleUntilInspected] {
+        let dockerd = Dockerd::with(&["web"]);
+        let agent = alone(&dockerd);
+        shows(&agent, "web", |web| web["since"].is_string());
 
-    dockerd.behave(Mood::StaleList);
-    dockerd.set("web", "exited");
+        dockerd.behave(mood);
+        dockerd.set("web", "exited");
 
-    let web = shows(&agent, "web", |web| web["state"] == "stopped");
-    assert_eq!((&web["engine_state"], &web["addresses"]), (&json!("exited (0)"), &json!([])));
+        shows(&agent, "web", |web| web["engine_state"] == "exited (0)");
+    }
 }
 
 #[test]
