@@ -190,8 +190,8 @@ fn a_container_of_a_unit_is_stopped_through_it(host: &Host) {
     // process that removes the container, and Podman may show it as "removing" for ever.
     let unit = "[Service]\nEnvironment=PODMAN_SYSTEMD_UNIT=%n\nRestart=always\nType=notify\nNotifyAccess=all\n\
                 ExecStart=/usr/bin/podman run -d --rm --replace --sdnotify=conmon --cgroups=no-conmon --name app box /sbin/init\n\
-                KillMode=mixed\nExecStop=/usr/bin/podman rm --force --ignore app\n\
-                ExecStopPost=/usr/bin/podman rm --force --ignore app\n";
+                KillMode=mixed\nSuccessExitStatus=137\nExecStop=/usr/bin/podman rm --force --ignore app\n\
+                ExecStopPost=-/usr/bin/podman rm --force --ignore app\n";
     fs::write(host.path("/etc/systemd/system/app.service"), unit).unwrap();
     host.shell("systemctl daemon-reload; systemctl start app");
     host.shell("podman run -d --name liar --label PODMAN_SYSTEMD_UNIT=dbus.service box /sbin/init");

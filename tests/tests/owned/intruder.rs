@@ -216,6 +216,11 @@ impl Intruder {
         self.names_wrong_floors = true;
     }
 
+    /// Pushes its last frames again: those on a connection that ended are lost.
+    pub(crate) fn repeats(&self) {
+        self.said.iter().for_each(|frame| _ = self.hostile.push(frame));
+    }
+
     /// Ends it. Answers with how often it did what.
     pub(crate) fn done(self) -> BTreeMap<Deed, usize> {
         self.done
@@ -239,7 +244,7 @@ impl Intruder {
             }
             Deed::FloodsWithWhatIsKnown => {
                 for _ in 0..self.dice.between(1, 10) {
-                    self.said.iter().for_each(|frame| _ = self.hostile.push(frame));
+                    self.repeats();
                 }
             }
             Deed::ClaimsToHaveSeen => self.claim_to_have_seen(),

@@ -66,9 +66,11 @@ fn an_owned_host_harms_no_other_and_what_it_did_is_taken_back() {
     eventually("all know whom it removed alone", LATER, || {
         let knows = |agent: &Agent| used_up.iter().all(|name| agent.state_of(name) == "removed");
         let late = fleet.iter().find(|agent| !knows(agent));
-        late.map_or(Ok(()), |agent| Err(agent.members()))
+        late.map_or(Ok(()), |agent| Err(agent.members())).inspect_err(|_| intruder.repeats())
     });
-    eventually("its first deeds are listed", LATER, || is_all_listed(&fleet[1], &id));
+    eventually("its first deeds are listed", LATER, || {
+        is_all_listed(&fleet[1], &id).inspect_err(|_| intruder.repeats())
+    });
 
     let kept = Writers::write_during(&fleet, || {
         go_on(&mut intruder, &fleet, &mut verdicts, Dice::new(seed.into()));
@@ -79,7 +81,10 @@ fn an_owned_host_harms_no_other_and_what_it_did_is_taken_back() {
     println!("{:?}", intruder.done());
     println!("{kept}");
 
-    eventually("all honest nodes hold the same", ALIKE_WITHIN, || all_hold_the_same(&fleet));
+    eventually("all honest nodes hold the same", ALIKE_WITHIN, || {
+        verdicts.read(&fleet);
+        all_hold_the_same(&fleet)
+    });
     kept.are_all_on(&fleet);
     nobody_is_out(&fleet, &mut verdicts);
     let grown = |(agent, before): (&Agent, &f64)| {
