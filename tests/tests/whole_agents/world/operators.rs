@@ -84,6 +84,8 @@ impl World<'_> {
     /// Tells a host to join.
     fn join(&mut self, host: usize, token: String) {
         self.ledger.invited.insert(self.hosts[host].id());
+        // A host that has left keeps no roster, and its seed may know less than it knew.
+        self.lives[host].seen.forget();
         self.lives[host].token = Some(token.clone());
         let twin = self.dice.chance(15);
         let name = if twin { TWIN.to_owned() } else { self.hosts[host].name() };
