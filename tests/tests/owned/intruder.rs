@@ -156,8 +156,6 @@ pub(crate) struct Intruder {
     said: VecDeque<Bytes>,
     guests: Vec<NodeId>,
     invites: usize,
-    /// Whether some of its pushes name a wrong floor.
-    names_wrong_floors: bool,
     done: BTreeMap<Deed, usize>,
 }
 
@@ -173,7 +171,6 @@ impl Intruder {
             said: VecDeque::new(),
             guests: Vec::new(),
             invites: 0,
-            names_wrong_floors: true,
             done: BTreeMap::new(),
             hostile,
         }
@@ -205,15 +202,13 @@ impl Intruder {
     }
 
     /// Renames members, invites, lets guests in and writes a setting, so that all members take it.
-    /// It must still be connected.
+    /// It must still be connected, and must not have struck yet.
     pub(crate) fn leaves_traces(&mut self) {
-        self.names_wrong_floors = false;
         for deed in [Deed::Renames, Deed::Invites, Deed::LetsInGuests] {
             self.commit(deed);
         }
         let written = self.write_own();
         self.push(written.as_slice());
-        self.names_wrong_floors = true;
     }
 
     /// Pushes its last frames again: those on a connection that ended are lost.
@@ -427,7 +422,8 @@ impl Intruder {
 
     fn frame(&mut self, changes: Vec<ByteBuf>) -> Bytes {
         let (relay, receipt) = (self.dice.chance(50), self.dice.chance(50));
-        let is_wrong = self.names_wrong_floors && self.dice.chance(WRONG_FLOOR_PERCENT);
+        // Before its first strike, all that it pushes must be taken.
+        let is_wrong = !self.done.is_empty() && self.dice.chance(WRONG_FLOOR_PERCENT);
         let floor = if is_wrong { self.dice.draw() } else { 0 };
         PushFrame::Changes { changes, relay, receipt, floor }.encode().into()
     }
