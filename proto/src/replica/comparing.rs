@@ -42,8 +42,10 @@ impl Replica {
         let documents = self.documents.iter().filter(|(path, _)| differs[part_of(path)]);
         let kept = documents.flat_map(|(_, document)| document.history());
         let kept = kept.filter(|(_, counts)| *counts).map(|(change, _)| change);
-        // Of who signs twice, the others may hold another change under the same number elsewhere.
-        let twice = self.twice.keys().flat_map(|node| self.signed_by(*node));
+        // If a node signed twice, a part may differ because the peer holds another change under the
+        // same number elsewhere. If no part differs, both changes are superseded, and may stay.
+        let twice = self.twice.keys().filter(|_| differs.contains(&true));
+        let twice = twice.flat_map(|node| self.signed_by(*node));
         let mut changes: Vec<SignedChange> = kept
             .chain(twice)
             .filter(|change| !self.undurable.contains(&change.dot))

@@ -237,6 +237,21 @@ fn of_two_changes_with_one_number_all_keep_the_same_and_know_who_signed_them() {
     }
 }
 
+/// Sessions sent all changes of such a member again and again, also after it was removed.
+#[test]
+fn nodes_that_hold_the_same_send_nothing_of_a_member_that_signed_twice() {
+    let one = write(&mut replica(M), &path(), set(0, 1), 1000);
+    let other = Change { path: "d/other".parse().unwrap(), ..Change::clone(&one) };
+    let other = SignedChange::sign(other, &key(M));
+    let (mut here, mut there) = (replica(0), replica(1));
+    hear(&mut here, &one);
+    hear(&mut there, &other);
+    meet(&mut here, &mut there);
+    assert_eq!(here.digest(), there.digest());
+    assert!(!here.signed_twice().is_empty());
+    assert!(here.differing(&there.parts(5), 5, there.vector()).is_empty());
+}
+
 #[test]
 fn who_gives_one_number_to_two_changes_is_found_out_by_the_next_change() {
     let mut m = replica(M);
