@@ -5,12 +5,15 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::from_fn;
 use std::path::Path as File;
+use std::ptr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerage_proto::hands::Followed;
 use peerage_proto::notice::{NoticeKind, State};
+use peerage_proto::overlay::gathering;
 use peerage_proto::replica::{Path, Replica};
+use peerage_proto::roster::Member;
 use peerage_proto::settings::for_node;
 use peerage_proto::{metrics, notify};
 use serde_json::Value;
@@ -159,9 +162,12 @@ impl Consumers {
             tokio::select! {
                 _ = grown.changed() => {}
                 changed = views.changed() => {
-                    let now = views.borrow_and_update().clone();
-                    due.all = changes_consumers(&now, &seen);
-                    seen = now;
+                    due.all = changes_consumers(&views.borrow(), &seen);
+                    if due.all {
+                        // Many hosts often join one after the other.
+                        sleep(gathering(seen.roster.current().count())).await;
+                    }
+                    seen = views.borrow_and_update().clone();
                     if changed.is_err() {
                         return;
                     }
@@ -277,12 +283,14 @@ fn changes_consumers(now: &Views, before: &Views) -> bool {
     // After this node has returned, all views are new, and documents may be gone that no change names.
     let are_all_new =
         !Arc::ptr_eq(&now.roster, &before.roster) && !Arc::ptr_eq(&now.access, &before.access);
-    // Files may name members, and give their addresses and host keys.
-    let members = |views: &Views| {
-        let current = views.roster.current();
-        current
-            .map(|one| (one.id, one.name.clone(), one.places(), one.host_key))
-            .collect::<Vec<_>>()
-    };
-    are_all_new || members(now) != members(before)
+    let (mut now, mut before) = (now.roster.current(), before.roster.current());
+    let are_same = now.all(|now| before.next().is_some_and(|before| is_same_in_files(now, before)));
+    are_all_new || !are_same || before.next().is_some()
+}
+
+/// Files may name members, and give their addresses and host keys.
+fn is_same_in_files(now: &Member, before: &Member) -> bool {
+    let told = |member: &Member| (member.id, member.name.clone(), member.places(), member.host_key);
+    // Rosters share the members that have not changed.
+    ptr::eq(now, before) || told(now) == told(before)
 }

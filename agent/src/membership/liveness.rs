@@ -13,8 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerage_proto::id::NodeId;
 use peerage_proto::identity::Keypair;
-use peerage_proto::liveness::{Evidence, Liveness, LivenessEvent, Outputs, Standing};
-use peerage_proto::overlay::Kept;
+use peerage_proto::liveness::{Evidence, Liveness, LivenessEvent, Outputs, Standing, State, Why};
+use peerage_proto::overlay::{Kept, gathering};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -26,7 +26,8 @@ pub const INBOX_LEN: usize = 1_024;
 /// How many commands may wait for the task.
 const COMMANDS_LEN: usize = 64;
 
-/// How many events a slow listener may lag behind before it misses some.
+/// How many events a slow listener may lag behind before it misses some. Their places take memory from
+/// the start, so each holds only a pointer.
 const EVENTS_LEN: usize = 1_024;
 
 /// How many datagrams are handled before the detector's alarms are looked at again.
@@ -83,7 +84,7 @@ pub struct LivenessHandle {
     commands: mpsc::Sender<Command>,
     standings: watch::Receiver<Standings>,
     health: watch::Receiver<u32>,
-    events: broadcast::Sender<LivenessEvent>,
+    events: broadcast::Sender<Arc<LivenessEvent>>,
     mark: Arc<AtomicU32>,
     differing: watch::Receiver<Option<NodeId>>,
 }
@@ -146,7 +147,7 @@ impl LivenessHandle {
     }
 
     /// What changes from now on. A listener that lags behind by a thousand events misses some.
-    pub fn events(&self) -> broadcast::Receiver<LivenessEvent> {
+    pub fn events(&self) -> broadcast::Receiver<Arc<LivenessEvent>> {
         self.events.subscribe()
     }
 
@@ -194,7 +195,7 @@ struct Task<D> {
     datagrams: D,
     standings: watch::Sender<Standings>,
     health: watch::Sender<u32>,
-    events: broadcast::Sender<LivenessEvent>,
+    events: broadcast::Sender<Arc<LivenessEvent>>,
     published: Instant,
     /// Whether a datagram was heard since `published`.
     unpublished: bool,
@@ -263,19 +264,28 @@ impl<D: Datagrams> Task<D> {
                     }
                 }
                 () = reached(deadline) => self.expire_if_due(),
+                () = reached(self.publication_due()) => {}
             }
             let health = self.core.local_health_multiplier();
             self.health.send_if_modified(|known| std::mem::replace(known, health) != health);
             if *self.kept.borrow() != *self.core.kept() {
                 self.kept.send_replace(self.core.kept().clone());
             }
-            // The standings are published once for a whole batch, since they are as long as the
-            // roster.
-            if !self.untold.is_empty() || (self.unpublished && self.published.elapsed() >= REFRESH)
-            {
+            let is_due = self.publication_due().is_some_and(|due| due <= Instant::now());
+            if is_due || (self.unpublished && self.published.elapsed() >= REFRESH) {
                 self.publish();
             }
         }
+    }
+
+    /// When the untold events are to be published. The standings are as long as the roster, so members
+    /// that are met for the first time wait a moment for those that are still unknown.
+    fn publication_due(&self) -> Option<Instant> {
+        let waits = self.core.count(State::Unknown) > 0
+            && self.untold.len() < EVENTS_LEN / 2
+            && self.untold.iter().all(|event| event.why == Why::Met);
+        let wait = if waits { gathering(self.standings.borrow().len()) } else { Duration::ZERO };
+        (!self.untold.is_empty()).then_some(self.published + wait)
     }
 
     fn expire_if_due(&mut self) {
@@ -324,7 +334,7 @@ impl<D: Datagrams> Task<D> {
         self.unpublished = false;
         for event in self.untold.drain(..) {
             // An error means that nobody listens. The standings show the change, too.
-            let _ = self.events.send(event);
+            let _ = self.events.send(Arc::new(event));
         }
     }
 }
@@ -340,7 +350,6 @@ async fn reached(deadline: Option<Instant>) {
 mod tests {
     use std::sync::Mutex;
 
-    use peerage_proto::liveness::{State, Why};
     use peerage_proto::overlay::KEPT_MAX;
     use rand::SeedableRng;
     use rand::rngs::StdRng;
@@ -431,6 +440,19 @@ mod tests {
             let standing = until(node, id(0), State::Alive, Duration::from_secs(4)).await;
             assert_eq!(standing.boot, Some(2));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn among_many_members_those_that_are_met_are_published_together() {
+        let inboxes = Inboxes::default();
+        let nodes: Vec<Node> = (0..200).map(|node| start(node, 1, 250, &inboxes)).collect();
+        let (mut standings, mut publications) = (nodes[0].handle.standings(), 0);
+        let all_alive = standings.wait_for(|standings| {
+            publications += 1;
+            standings.values().filter(|it| it.state == State::Alive).count() == nodes.len() - 1
+        });
+        tokio::time::timeout(Duration::from_secs(30), all_alive).await.unwrap().unwrap();
+        assert!(publications <= 10, "{publications}");
     }
 
     /// A node has such a life after a member has made up the latest life that was believed.

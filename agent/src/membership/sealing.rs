@@ -88,6 +88,10 @@ async fn share(
     let Ok(lacking) = replica.read(move |replica| missing(replica, &roster)).await else {
         return LOOK_EVERY;
     };
+    if lacking.is_empty() {
+        seen.clear();
+        return LOOK_EVERY;
+    }
     let (now, me, mut alive) = (Instant::now(), members.me, members.alive());
     alive.insert(me);
     let still: BTreeSet<Wrap> = lacking.iter().map(|(wrap, _)| *wrap).collect();

@@ -59,6 +59,10 @@ const NEAR_MAX: usize = 4;
 const NEAR_FACTOR: u32 = 3;
 const NEAR_BY: Duration = Duration::from_millis(5);
 
+/// See [`gathering`].
+const GATHERING_PER_MEMBER: Duration = Duration::from_millis(4);
+const GATHERING_MAX: Duration = Duration::from_secs(1);
+
 /// What the failure detector says of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
@@ -306,6 +310,14 @@ impl Overlay {
         let room = NEAR_MAX.min(self.kept_max.saturating_sub(kept.len()));
         near.into_iter().take(room).map(|(_, seat)| seat).collect()
     }
+}
+
+/// How long news of members may be gathered before work that looks at every member, among so many members.
+/// While many nodes start or join, that work would else grow with the square of their number. It is no
+/// time up to [`KEPT_MAX`] members, and a second at most.
+pub fn gathering(members: usize) -> Duration {
+    let beyond = u32::try_from(members.saturating_sub(KEPT_MAX)).unwrap_or(u32::MAX);
+    (GATHERING_PER_MEMBER * beyond).min(GATHERING_MAX)
 }
 
 /// How many leading bits the ids of one circle share, among so many members.

@@ -31,7 +31,8 @@
 //!
 //! Names are compared without their case.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
@@ -131,6 +132,14 @@ pub(super) fn setting<'d>(
     all.into_iter()
 }
 
+/// A name in lower case. Nearly every name is so already, and then it is not copied.
+fn folded(name: &str) -> Cow<'_, str> {
+    match name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        true => name.to_ascii_lowercase().into(),
+        false => name.into(),
+    }
+}
+
 impl Roster {
     /// Hands the claims of members that were removed for others to those.
     pub(super) fn settle_claims(&mut self) {
@@ -171,18 +180,13 @@ impl Roster {
 
     /// Gives every name to the member with the earliest claim.
     pub(super) fn settle_names(&mut self) {
-        // Names that differ only in case are one name.
-        let folded = |member: &Member| member.given_name.to_ascii_lowercase();
-        let mut holders: BTreeMap<String, (Hlc, NodeId)> = BTreeMap::new();
-        for member in self.current() {
-            let claim = (member.claim, member.id);
-            let holder = holders.entry(folded(member)).or_insert(claim);
-            *holder = (*holder).min(claim);
-        }
+        let claims = self.current().map(|it| (folded(&it.given_name), it.claim, it.id));
+        let mut claims = Vec::from_iter(claims);
+        claims.sort_unstable();
+        let later = claims.windows(2).filter(|pair| pair[0].0 == pair[1].0);
+        let later: BTreeSet<NodeId> = later.map(|pair| pair[1].2).collect();
         let renamed = |member: &Member| {
-            let holder = holders.get(&folded(member));
-            let clashes = member.is_current() && holder.is_some_and(|(_, id)| *id != member.id);
-            if clashes {
+            if later.contains(&member.id) {
                 // No name has a '~', so this one is nobody else's.
                 let name = format!("{}~{}", member.given_name, member.id.short());
                 (member.name != name).then_some((member.id, name))
@@ -209,8 +213,6 @@ impl Roster {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use proptest::prelude::*;
 
     use super::*;
