@@ -1,8 +1,9 @@
 //! The options of `peerage agent`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, Parser};
 
 /// Run the agent. Each option is told by the configuration file too, and by the environment.
 #[derive(Debug, Clone, Default, Args)]
@@ -38,4 +39,25 @@ pub struct AgentArgs {
     /// and the next port]
     #[arg(long, value_name = "ADDRESS:PORT|off")]
     pub web: Option<String>,
+}
+
+/// The command line of an agent, read without the other commands. The code that describes them is half
+/// a megabyte, which would stay in the memory of the agent.
+#[derive(Debug, Parser)]
+#[command(disable_help_flag = true)]
+pub(super) struct AgentLine {
+    #[arg(long)]
+    pub(super) socket: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) args: AgentArgs,
+}
+
+impl AgentLine {
+    /// `None` for another command, and for mistakes and help: [`CommandLine`](super::CommandLine)
+    /// explains those.
+    pub(super) fn read(arguments: &[OsString]) -> Option<Self> {
+        let from_command = arguments.get(1..)?;
+        from_command.first().filter(|command| *command == "agent")?;
+        Self::try_parse_from(from_command).ok()
+    }
 }

@@ -53,6 +53,8 @@ use std::path::{Path, PathBuf};
 use clap::{Parser, Subcommand};
 use peerage_proto::api::{ApiError, ErrorCode, Exit};
 
+use agent::AgentLine;
+
 pub use agent::AgentArgs;
 pub use client::Client;
 pub use completion::answer_shell;
@@ -214,6 +216,10 @@ impl CommandLine {
     /// The exit to end with; everything has been said.
     pub fn read(arguments: impl IntoIterator<Item = OsString>) -> Result<Self, Exit> {
         let arguments: Vec<OsString> = arguments.into_iter().collect();
+        if let Some(AgentLine { socket, args }) = AgentLine::read(&arguments) {
+            let command = Some(Command::Agent(args));
+            return Ok(Self { socket, through: None, json: false, command });
+        }
         Self::try_parse_from(&arguments).map_err(|error| {
             if !error.use_stderr() {
                 // Help and the version were asked for, so this is no failure; if the pipe is

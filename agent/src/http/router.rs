@@ -52,7 +52,8 @@ pub fn router(agent: Agent, pages: Router, shutdown: CancellationToken) -> Route
     }
     operations!(routes);
     let router = router.fallback(no_such_path).method_not_allowed_fallback(no_such_method);
-    let router = router.clone().merge(through_nodes(agent, &router));
+    // Behind a fallback all routes share a layer. Otherwise each route and method has a copy of it.
+    let router = through_nodes(agent, &router).fallback_service(router);
     router.layer(from_fn_with_state(sign_in, identify))
 }
 

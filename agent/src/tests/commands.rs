@@ -230,6 +230,21 @@ fn wrong_words_end_with_2() {
 }
 
 #[test]
+fn the_command_line_of_an_agent_is_read_as_it_is_among_all_commands() {
+    for words in [
+        "agent",
+        "agent --socket s --config c --advertise a --advertise b --join - --replace",
+        "agent --json --web off",
+        "--socket s agent --name n",
+    ] {
+        let read = CommandLine::read(words_of(words)).unwrap();
+        let among_all = <CommandLine as clap::Parser>::parse_from(words_of(words));
+        assert_eq!(format!("{read:?}"), format!("{among_all:?}"));
+    }
+    assert_eq!(CommandLine::read(words_of("agent --help")).unwrap_err(), Exit::Done);
+}
+
+#[test]
 fn the_command_line_is_sound() {
     <CommandLine as clap::CommandFactory>::command().debug_assert();
 }
