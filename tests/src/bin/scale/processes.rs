@@ -74,6 +74,8 @@ fn joined(size: usize, at_once: usize, cell: &mut impl FnMut(&str, String)) -> F
 
 /// Kills all and starts all.
 fn cold_start(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
+    // All stand still first. The end of each takes a moment, in which the others would react to it.
+    fleet.iter().for_each(Agent::pause);
     fleet.iter_mut().for_each(Agent::kill);
     let before = of_logs(fleet, says_down);
     let started = Instant::now();
