@@ -18,7 +18,7 @@ use peerage_proto::settings::for_node;
 use peerage_proto::{metrics, notify};
 use serde_json::Value;
 use tokio::sync::{self, Notify};
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::consumer::{Consumer, HOOKS, TEMPLATES};
@@ -143,6 +143,8 @@ impl Consumers {
         let mut seen = views.borrow_and_update().clone();
         let (mut failing, mut units) = (BTreeSet::new(), self.units.changes());
         let mut due = Due { all: true, ..Due::default() };
+        // When all consumers look again because the views have changed.
+        let mut gathered: Option<Instant> = None;
         loop {
             let touches =
                 |section: &&str| due.all || due.paths.iter().any(|path| path.begins_with(section));
@@ -162,15 +164,19 @@ impl Consumers {
             tokio::select! {
                 _ = grown.changed() => {}
                 changed = views.changed() => {
-                    due.all = changes_consumers(&views.borrow(), &seen);
-                    if due.all {
+                    let now = views.borrow_and_update().clone();
+                    if changes_consumers(&now, &seen) {
                         // Many hosts often join one after the other.
-                        sleep(gathering(seen.roster.current().count())).await;
+                        let wait = gathering(now.roster.current().count());
+                        gathered.get_or_insert(Instant::now() + wait);
                     }
-                    seen = views.borrow_and_update().clone();
+                    seen = now;
                     if changed.is_err() {
                         return;
                     }
+                }
+                () = sleep_until(gathered.unwrap_or_else(Instant::now)), if gathered.is_some() => {
+                    (due.all, gathered) = (true, None);
                 }
                 () = ground.changed.notified() => {}
                 _ = units.changed() => {}

@@ -26,8 +26,8 @@ pub const INBOX_LEN: usize = 1_024;
 /// How many commands may wait for the task.
 const COMMANDS_LEN: usize = 64;
 
-/// How many events a slow listener may lag behind before it misses some. Their places take memory from
-/// the start, so each holds only a pointer.
+/// How many events a slow listener may lag behind before it misses some. The channel allocates all
+/// slots at once, so each holds only an `Arc`.
 const EVENTS_LEN: usize = 1_024;
 
 /// How many datagrams are handled before the detector's alarms are looked at again.
@@ -278,8 +278,8 @@ impl<D: Datagrams> Task<D> {
         }
     }
 
-    /// When the untold events are to be published. The standings are as long as the roster, so members
-    /// that are met for the first time wait a moment for those that are still unknown.
+    /// When the untold events are to be published. Publishing copies all standings. So while some members
+    /// are unknown, events about newly met members are collected and published together.
     fn publication_due(&self) -> Option<Instant> {
         let waits = self.core.count(State::Unknown) > 0
             && self.untold.len() < EVENTS_LEN / 2

@@ -60,6 +60,17 @@ async fn every_path_of_the_contract_answers() {
 }
 
 #[tokio::test]
+async fn an_answer_to_head_tells_the_true_length_or_none() {
+    let agent = Agent::start().await;
+    let length = agent.ask("GET /api/v1/openapi.json", "").await.body.len();
+    let plain = agent.ask("HEAD /api/v1/openapi.json", "").await;
+    assert!(plain.head.contains(&format!("content-length: {length}")), "{plain:?}");
+    let packed = request("HEAD /api/v1/openapi.json", &["accept-encoding: gzip"], "");
+    let packed = agent.send(packed).await;
+    assert!(packed.status == 200 && !packed.head.contains("content-length"), "{packed:?}");
+}
+
+#[tokio::test]
 async fn a_request_that_makes_no_sense_is_told_what_would() {
     let agent = Agent::start().await;
     for (line, body, status, words) in [

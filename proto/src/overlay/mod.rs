@@ -312,9 +312,9 @@ impl Overlay {
     }
 }
 
-/// How long news of members may be gathered before work that looks at every member, among so many members.
-/// While many nodes start or join, that work would else grow with the square of their number. It is no
-/// time up to [`KEPT_MAX`] members, and a second at most.
+/// How long a node may collect news about members before it does work that looks at all `members`. While many
+/// nodes start or join, that work would otherwise grow with the square of their number. Zero for up to
+/// [`KEPT_MAX`] members, and one second at most.
 pub fn gathering(members: usize) -> Duration {
     let beyond = u32::try_from(members.saturating_sub(KEPT_MAX)).unwrap_or(u32::MAX);
     (GATHERING_PER_MEMBER * beyond).min(GATHERING_MAX)

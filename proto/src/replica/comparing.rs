@@ -19,12 +19,17 @@ impl Replica {
 
     /// As [`contents`](Self::contents), for each of [`PARTS`] parts of the documents, with a salt. It is
     /// not kept up to date, but made anew: 10,000 changes take about a millisecond.
+    ///
+    /// Of a node that signed twice, superseded changes count, too: its two changes under one number may
+    /// supersede different values.
     pub fn parts(&self, salt: u64) -> Vec<u64> {
         let mut parts = vec![0_u64; PARTS];
         for (path, document) in &self.documents {
             let part = &mut parts[part_of(path)];
-            for (change, _) in document.history().filter(|(_, counts)| *counts) {
-                *part = part.wrapping_add(change.salted_mark(salt));
+            for (change, counts) in document.history() {
+                if counts || self.twice.contains_key(&change.dot.writer.node) {
+                    *part = part.wrapping_add(change.salted_mark(salt));
+                }
             }
         }
         parts
@@ -43,7 +48,7 @@ impl Replica {
         let kept = documents.flat_map(|(_, document)| document.history());
         let kept = kept.filter(|(_, counts)| *counts).map(|(change, _)| change);
         // If a node signed twice, a part may differ because the peer holds another change under the
-        // same number elsewhere. If no part differs, both changes are superseded, and may stay.
+        // same number elsewhere.
         let twice = self.twice.keys().filter(|_| differs.contains(&true));
         let twice = twice.flat_map(|node| self.signed_by(*node));
         let mut changes: Vec<SignedChange> = kept

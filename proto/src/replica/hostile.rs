@@ -252,6 +252,27 @@ fn nodes_that_hold_the_same_send_nothing_of_a_member_that_signed_twice() {
     assert!(here.differing(&there.parts(5), 5, there.vector()).is_empty());
 }
 
+/// Only one of the two changes supersedes an honest value, and that shows after both are superseded.
+#[test]
+fn two_changes_with_one_number_are_settled_also_after_they_are_superseded() {
+    let both = [(field(0), json!(1)), (field(1), json!(1))].into();
+    let honest = write(&mut replica(1), &path(), Edit { set: both, ..Edit::default() }, 1000);
+    let mut m = replica(M);
+    let (one, next) =
+        (write(&mut m, &path(), set(0, 2), 400), write(&mut m, &path(), set(0, 9), 500));
+    let based_on = [(field(0), [honest.dot].into())].into_iter().collect();
+    let other = SignedChange::sign(Change { based_on, ..Change::clone(&one) }, &key(M));
+    let (mut here, mut there) = (replica(0), replica(2));
+    [&honest, &one, &next].into_iter().for_each(|change| hear(&mut here, change));
+    [&honest, &other, &next].into_iter().for_each(|change| hear(&mut there, change));
+    assert_eq!(here.digest(), there.digest());
+    assert_ne!(value(&here), value(&there));
+    meet(&mut here, &mut there);
+    meet(&mut here, &mut there);
+    assert_eq!(value(&here), value(&there));
+    assert!(here.differing(&there.parts(5), 5, there.vector()).is_empty());
+}
+
 #[test]
 fn who_gives_one_number_to_two_changes_is_found_out_by_the_next_change() {
     let mut m = replica(M);

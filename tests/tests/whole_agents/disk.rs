@@ -1,11 +1,13 @@
 //! The disk of a simulated host: what was committed outlives every crash, and it can refuse, and be
 //! rolled back.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use peerage::store::{Damage, Disk, Failure, Image, MemoryDisk, Report, StoreError, Write};
+use peerage_proto::replica::{ChangeHash, Dot, StoreOp};
 
 use crate::flaw::Flaw;
 
@@ -20,6 +22,9 @@ pub(crate) struct SimulatedDisk {
     /// Whether the next commit is refused.
     refuses: Arc<AtomicBool>,
     commits: Arc<AtomicU64>,
+    /// How many commits did nothing but settle twins, and the hashes that were stored under each number.
+    settlings: Arc<AtomicU64>,
+    hashes: Arc<Mutex<BTreeMap<Dot, Vec<ChangeHash>>>>,
     /// With [`Flaw::AcknowledgesBeforeCommit`], the writes that were acknowledged and are not kept
     /// yet.
     owed: Arc<Mutex<Vec<Write>>>,
@@ -32,6 +37,8 @@ impl SimulatedDisk {
             memory: Arc::default(),
             refuses: Arc::default(),
             commits: Arc::default(),
+            settlings: Arc::default(),
+            hashes: Arc::default(),
             owed: Arc::default(),
             flaw,
         }
@@ -42,9 +49,21 @@ impl SimulatedDisk {
         self.refuses.store(true, Ordering::Relaxed);
     }
 
-    /// How many commits there were since the beginning, roll-backs or not.
+    /// How many commits there were since the beginning, roll-backs or not. A commit does not count that
+    /// only puts a change in the place of its twin: if both are superseded, no digest shows that they
+    /// differ, and a session may settle them at any later time.
     pub(crate) fn commits(&self) -> u64 {
-        self.commits.load(Ordering::Relaxed)
+        self.commits.load(Ordering::Relaxed) - self.settlings.load(Ordering::Relaxed)
+    }
+
+    /// Whether a write stores a change for the first time, under a number that another one had.
+    fn settles_twins(&self, write: &Write) -> bool {
+        let Write::Replica(StoreOp::Put(change)) = write else { return false };
+        let mut hashes = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
+        let stored = hashes.entry(change.dot).or_default();
+        let is_new = !stored.contains(&change.hash());
+        stored.extend(is_new.then(|| change.hash()));
+        is_new && stored.len() > 1
     }
 
     /// A copy as it is now.
@@ -87,6 +106,9 @@ impl Disk for SimulatedDisk {
             });
         }
         let number = self.commits.fetch_add(1, Ordering::Relaxed);
+        if writes.iter().filter(|write| self.settles_twins(write)).count() == writes.len().max(1) {
+            self.settlings.fetch_add(1, Ordering::Relaxed);
+        }
         match self.flaw {
             Some(Flaw::DiskLies) if number % LIES_ONCE_IN == LIES_ONCE_IN - 1 => Ok(()),
             Some(Flaw::AcknowledgesBeforeCommit) => {
