@@ -1,17 +1,14 @@
 //! The routes: one for each operation of the table, all with the same way of answering.
 
-use std::io;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::{Body, Bytes};
 use axum::extract::Request;
-use axum::http::{self, Uri};
-use axum::middleware::{from_fn_with_state, map_response};
+use axum::http::Uri;
+use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use axum::routing::{MethodFilter, get, on};
 use futures_util::future::BoxFuture;
-use futures_util::stream::empty;
 use peerage_proto::api::openapi::OPENAPI;
 use peerage_proto::api::{ApiError, ErrorCode, Method, Operation, Outline, ROOT, operations};
 use tokio_util::sync::CancellationToken;
@@ -58,16 +55,7 @@ pub fn router(agent: Agent, pages: Router, shutdown: CancellationToken) -> Route
     // Behind a fallback all routes share the layers that follow. Otherwise each route and method
     // would have a copy of them.
     let router = through_nodes(agent, &router).fallback_service(router);
-    router.layer(map_response(keep_length_unknown)).layer(from_fn_with_state(sign_in, identify))
-}
-
-/// The inner router has dropped the body of an answer to HEAD. Where it did not know the length, the outer
-/// router must not say that it is zero (RFC 9110, section 8.6).
-async fn keep_length_unknown(method: http::Method, response: Response) -> Response {
-    match method {
-        http::Method::HEAD => response.map(|_| Body::from_stream(empty::<io::Result<Bytes>>())),
-        _ => response,
-    }
+    router.layer(from_fn_with_state(sign_in, identify))
 }
 
 /// Where requests are answered.
