@@ -16,11 +16,13 @@ pub enum Unit {
     Bytes,
     /// A flow, measured in bytes per second.
     BytesPerSecond,
+    /// A flow, measured in packets per second.
+    PacketsPerSecond,
     /// A share, measured in percent.
     Percent,
     /// A count.
     Times,
-    /// A rate, measured in events per second.
+    /// Work that is done, measured in events per second.
     PerSecond,
 }
 
@@ -126,7 +128,7 @@ fn spread(unit: Unit, measured: &[f64]) -> String {
 fn ratio(unit: Unit, ours: &[f64], theirs: &[f64]) -> Option<String> {
     let (ours, theirs) = (quantile(ours, 0.5), quantile(theirs, 0.5));
     let (more, less) = match unit {
-        // Of a rate more is better, of all else less.
+        // Of work that is done more is better, of all else less.
         Unit::PerSecond => (ours, theirs),
         _ => (theirs, ours),
     };
@@ -145,6 +147,7 @@ impl Unit {
             Self::Seconds => format!("{figure:.1} s"),
             Self::Bytes => format!("{:.1} MB", figure / 1e6),
             Self::BytesPerSecond => format!("{figure:.0} B/s"),
+            Self::PacketsPerSecond => format!("{figure:.1}/s"),
             Self::Percent => format!("{figure:.2} %"),
             Self::Times => format!("{figure:.0}"),
             Self::PerSecond => format!("{figure:.0}/s"),

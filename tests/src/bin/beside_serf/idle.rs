@@ -40,5 +40,5 @@ pub(crate) fn idle(side: &mut impl Side, runs: usize, figures: &mut Figures) {
     figures.add("idle, per agent: memory (RSS)", Unit::Bytes, rss);
     figures.add("idle, per agent: memory that is in no file", Unit::Bytes, own);
     figures.add("idle, per agent: network, in and out", Unit::BytesPerSecond, traffic);
-    figures.add("idle, per agent: packets, in and out", Unit::PerSecond, packets);
+    figures.add("idle, per agent: packets, in and out", Unit::PacketsPerSecond, packets);
 }
