@@ -7,6 +7,8 @@ mod listening;
 pub mod signals;
 mod stopped;
 mod supervision;
+#[cfg(target_env = "gnu")]
+mod trimming;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -172,6 +174,8 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
         tokio::spawn(unattended::join(node.clone(), source, config.name.clone(), config.replace));
     }
     tokio::spawn(warn_of_names(names, addresses));
+    #[cfg(target_env = "gnu")]
+    tokio::spawn(trimming::trim_heap());
     if let Some(port) = web_port {
         tokio::spawn(tell_web_port(node.memberships(), port));
     }
