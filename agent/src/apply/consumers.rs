@@ -11,14 +11,13 @@ use std::time::Duration;
 
 use peerage_proto::hands::Followed;
 use peerage_proto::notice::{NoticeKind, State};
-use peerage_proto::overlay::gathering;
 use peerage_proto::replica::{Path, Replica};
 use peerage_proto::roster::Member;
 use peerage_proto::settings::for_node;
 use peerage_proto::{metrics, notify};
 use serde_json::Value;
 use tokio::sync::{self, Notify};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::consumer::{Consumer, HOOKS, TEMPLATES};
@@ -143,8 +142,6 @@ impl Consumers {
         let mut seen = views.borrow_and_update().clone();
         let (mut failing, mut units) = (BTreeSet::new(), self.units.changes());
         let mut due = Due { all: true, ..Due::default() };
-        // When all consumers look again because the views have changed.
-        let mut gathered: Option<Instant> = None;
         loop {
             let touches =
                 |section: &&str| due.all || due.paths.iter().any(|path| path.begins_with(section));
@@ -165,18 +162,11 @@ impl Consumers {
                 _ = grown.changed() => {}
                 changed = views.changed() => {
                     let now = views.borrow_and_update().clone();
-                    if changes_consumers(&now, &seen) {
-                        // Many hosts often join one after the other.
-                        let wait = gathering(now.roster.current().count());
-                        gathered.get_or_insert(Instant::now() + wait);
-                    }
+                    due.all = changes_consumers(&now, &seen);
                     seen = now;
                     if changed.is_err() {
                         return;
                     }
-                }
-                () = sleep_until(gathered.unwrap_or_else(Instant::now)), if gathered.is_some() => {
-                    (due.all, gathered) = (true, None);
                 }
                 () = ground.changed.notified() => {}
                 _ = units.changed() => {}

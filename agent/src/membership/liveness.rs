@@ -13,8 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerage_proto::id::NodeId;
 use peerage_proto::identity::Keypair;
-use peerage_proto::liveness::{Evidence, Liveness, LivenessEvent, Outputs, Standing, State, Why};
-use peerage_proto::overlay::{Kept, gathering};
+use peerage_proto::liveness::{Evidence, Liveness, LivenessEvent, Outputs, Standing};
+use peerage_proto::overlay::Kept;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -264,28 +264,19 @@ impl<D: Datagrams> Task<D> {
                     }
                 }
                 () = reached(deadline) => self.expire_if_due(),
-                () = reached(self.publication_due()) => {}
             }
             let health = self.core.local_health_multiplier();
             self.health.send_if_modified(|known| std::mem::replace(known, health) != health);
             if *self.kept.borrow() != *self.core.kept() {
                 self.kept.send_replace(self.core.kept().clone());
             }
-            let is_due = self.publication_due().is_some_and(|due| due <= Instant::now());
-            if is_due || (self.unpublished && self.published.elapsed() >= REFRESH) {
+            // The standings are published once for a whole batch, since they are as long as the
+            // roster.
+            if !self.untold.is_empty() || (self.unpublished && self.published.elapsed() >= REFRESH)
+            {
                 self.publish();
             }
         }
-    }
-
-    /// When the untold events are to be published. Publishing copies all standings. So while some members
-    /// are unknown, events about newly met members are collected and published together.
-    fn publication_due(&self) -> Option<Instant> {
-        let waits = self.core.count(State::Unknown) > 0
-            && self.untold.len() < EVENTS_LEN / 2
-            && self.untold.iter().all(|event| event.why == Why::Met);
-        let wait = if waits { gathering(self.standings.borrow().len()) } else { Duration::ZERO };
-        (!self.untold.is_empty()).then_some(self.published + wait)
     }
 
     fn expire_if_due(&mut self) {
@@ -350,6 +341,7 @@ async fn reached(deadline: Option<Instant>) {
 mod tests {
     use std::sync::Mutex;
 
+    use peerage_proto::liveness::{State, Why};
     use peerage_proto::overlay::KEPT_MAX;
     use rand::SeedableRng;
     use rand::rngs::StdRng;
@@ -440,19 +432,6 @@ mod tests {
             let standing = until(node, id(0), State::Alive, Duration::from_secs(4)).await;
             assert_eq!(standing.boot, Some(2));
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn among_many_members_those_that_are_met_are_published_together() {
-        let inboxes = Inboxes::default();
-        let nodes: Vec<Node> = (0..200).map(|node| start(node, 1, 250, &inboxes)).collect();
-        let (mut standings, mut publications) = (nodes[0].handle.standings(), 0);
-        let all_alive = standings.wait_for(|standings| {
-            publications += 1;
-            standings.values().filter(|it| it.state == State::Alive).count() == nodes.len() - 1
-        });
-        tokio::time::timeout(Duration::from_secs(30), all_alive).await.unwrap().unwrap();
-        assert!(publications <= 10, "{publications}");
     }
 
     /// A node has such a life after a member has made up the latest life that was believed.

@@ -151,11 +151,6 @@ impl Liveness {
         })
     }
 
-    /// How many other members stand so.
-    pub fn count(&self, state: State) -> usize {
-        self.table.count(state)
-    }
-
     /// The members with which this node keeps a connection. It may change with every input.
     pub fn kept(&self) -> &Kept {
         self.overlay.kept()

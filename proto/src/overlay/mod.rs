@@ -59,10 +59,6 @@ const NEAR_MAX: usize = 4;
 const NEAR_FACTOR: u32 = 3;
 const NEAR_BY: Duration = Duration::from_millis(5);
 
-/// See [`gathering`].
-const GATHERING_PER_MEMBER: Duration = Duration::from_millis(4);
-const GATHERING_MAX: Duration = Duration::from_secs(1);
-
 /// What the failure detector says of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
@@ -310,14 +306,6 @@ impl Overlay {
         let room = NEAR_MAX.min(self.kept_max.saturating_sub(kept.len()));
         near.into_iter().take(room).map(|(_, seat)| seat).collect()
     }
-}
-
-/// How long a node may collect news about members before it does work that looks at all `members`. While many
-/// nodes start or join, that work would otherwise grow with the square of their number. Zero for up to
-/// [`KEPT_MAX`] members, and one second at most.
-pub fn gathering(members: usize) -> Duration {
-    let beyond = u32::try_from(members.saturating_sub(KEPT_MAX)).unwrap_or(u32::MAX);
-    (GATHERING_PER_MEMBER * beyond).min(GATHERING_MAX)
 }
 
 /// How many leading bits the ids of one circle share, among so many members.
