@@ -101,7 +101,7 @@ impl Liveness {
                 self.send(node, Message::TurnUndead, Vec::new());
             }
             _ => {
-                self.hear_watched(node);
+                self.end_wait(node);
                 return true;
             }
         }

@@ -180,15 +180,8 @@ impl Liveness {
         }
     }
 
-    /// Any datagram of a member is a sign of life.
-    pub(super) fn hear_watched(&mut self, node: NodeId) {
-        self.end_wait(node);
-        if self.watch.expected == Some(node) {
-            self.expect_beat();
-        }
-    }
-
-    fn end_wait(&mut self, node: NodeId) {
+    /// A member gave a sign of life. Any datagram is one.
+    pub(super) fn end_wait(&mut self, node: NodeId) {
         if self.watch.forget(node).is_some() {
             self.timers.cancel_all(node, &[Step::AskWatched]);
             if self.note(node).doubt == Some(Evidence::Missed) {
@@ -197,11 +190,15 @@ impl Liveness {
         }
     }
 
-    /// Compares the numbers of a beat with those of this node. One difference means nothing, since
-    /// news may be on their way.
+    /// Expects the next beat, and compares the numbers of this one with those of this node. One
+    /// difference means nothing, since news may be on their way.
     pub(super) fn hear_beat(&mut self, beat: &Beat) {
         let (node, marks) = (beat.life.node, (self.watch.mark, beat.mark));
         let is_expected = self.watch.expected == Some(node);
+        // Only a beat tells when the next one is due. Other datagrams would put off the deadline.
+        if is_expected {
+            self.expect_beat();
+        }
         let lasts = !is_expected || std::mem::replace(&mut self.watch.marks, marks) == marks;
         if marks.0 != marks.1 && lasts {
             self.outputs.differs = Some(node);

@@ -582,6 +582,25 @@ fn both_neighbours_notice_a_death_each_by_itself() {
 }
 
 #[test]
+fn news_just_before_a_death_do_not_delay_the_suspicion() {
+    let suspected_after = |seed: u32, has_spoken: bool| {
+        let mut net = Network::settled(seed.into(), 10);
+        net.run(seed * 37 * MS);
+        if has_spoken {
+            let claim = net.core(4).claim(&id(0)).expect("it knows all");
+            let news = net.gossip(4, 5, claim);
+            net.transmit(4, 5, news);
+        }
+        net.kill(4);
+        net.until(2 * SECOND, |net| net.standing(5, 4).state == State::Suspect).expect("suspected")
+    };
+    let [after_news, after_silence] = [true, false].map(|has_spoken| {
+        (0..40).map(|seed| suspected_after(seed, has_spoken)).sum::<Duration>() / 40
+    });
+    assert!(after_news <= after_silence + 20 * MS, "{after_news:?} against {after_silence:?}");
+}
+
+#[test]
 fn the_other_neighbour_comes_to_a_verdict_where_the_accuser_stands_still() {
     for seed in 0..20 {
         let mut net = Network::settled(seed, 10);
