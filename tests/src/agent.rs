@@ -18,6 +18,7 @@ use crate::client::{Client, Events, Failure};
 use crate::command::{self, Ran};
 use crate::netlab::Namespace;
 use crate::patience::{SOON, eventually};
+use crate::ports::Reserved;
 use crate::process;
 
 /// How many bytes at the end of its log an agent gives to its test, and shows when the test fails.
@@ -32,9 +33,10 @@ pub struct Agent {
     name: String,
     home: TempDir,
     data: PathBuf,
-    /// The port that it listens on. It is kept over restarts, since the others know the agent by
-    /// it.
+    /// The port that it told when it first answered.
     port: Option<u16>,
+    /// Its ports on this host. They are kept over restarts, since the others know the agent by them.
+    reserved: Reserved,
     /// The address that it listens on.
     host: String,
     /// What its configuration file says.
@@ -60,6 +62,7 @@ impl Agent {
             data: home.path().join("data"),
             home,
             port: None,
+            reserved: Reserved::any(),
             host: "127.0.0.1".to_owned(),
             config: String::new(),
             network: None,
@@ -445,7 +448,7 @@ impl Agent {
             Some(network) => network.enter(&mut command),
             // Agents of one host share its ports.
             None => {
-                command.args(["--listen", &format!("{}:{}", self.host, self.port.unwrap_or(0))]);
+                command.args(["--listen", &format!("{}:{}", self.host, self.reserved.port())]);
             }
         }
         command

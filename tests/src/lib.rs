@@ -31,6 +31,7 @@ pub mod http2;
 pub mod netlab;
 pub mod pages;
 pub mod patience;
+pub mod ports;
 pub mod process;
 pub mod servers;
 pub mod sim;
