@@ -2,6 +2,7 @@
 
 use peerage_tests::faketime::{self, MISSING};
 use peerage_tests::patience::{SOON, eventually, until};
+use peerage_tests::ports::Reserved;
 use peerage_tests::{Agent, Fleet, Ran, skipped};
 use serde_json::{Value, json};
 
@@ -176,8 +177,8 @@ fn a_node_that_cannot_be_dialled_back_is_refused_with_the_address_to_open() {
     fleet[0].create("north");
     let token = fleet[0].invite(json!({"uses": "any"}));
     // Nothing listens at this address, which to the seed looks like a firewall on the joiner.
-    let closed = Agent::start("closed").port().unwrap();
-    let address = format!("127.0.0.1:{closed}");
+    let closed = Reserved::any();
+    let address = format!("127.0.0.1:{}", closed.port());
     let mut joiner = Agent::named("pve-2").args(&["--advertise", &address]);
     joiner.restart();
     fleet.push(joiner);

@@ -176,9 +176,6 @@ fn copy_of(image: &mut Agent) -> Agent {
     let disk = copy.file("disk");
     image.save_disk(&disk);
     copy.restore_disk(&disk);
-    // The image runs meanwhile, so that the copy takes a port of its own.
-    image.restart();
     copy.restart();
-    image.stop();
     copy
 }

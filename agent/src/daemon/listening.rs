@@ -95,6 +95,20 @@ fn cannot_listen(address: SocketAddr, error: &io::Error) -> String {
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn an_agent_that_may_take_any_port_takes_its_former_one_if_that_is_free() {
+        let other = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let former = other.local_addr().unwrap().port();
+        let mut image = Image::default();
+        image.meta.insert(META_PORT.into(), former.to_be_bytes().to_vec());
+        let port_at = |any: &str| {
+            let underlay = bind(Listen::At(any.parse().unwrap()), &image).unwrap();
+            underlay.local_address().unwrap().port()
+        };
+        assert_eq!(port_at("127.0.0.2:0"), former);
+        assert_ne!(port_at("127.0.0.1:0"), former);
+    }
+
     #[test]
     fn a_port_that_is_taken_and_an_address_that_is_not_there_are_told_apart() {
         let told = |address: &str, kind: io::ErrorKind| {

@@ -8,8 +8,8 @@ use peerage_tests::process::{cpu_seconds, own_bytes, rss_bytes, wake_ups, writte
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
-/// How long a fleet is left alone before it counts as idle.
-const SETTLE: Duration = Duration::from_secs(15);
+/// How long a fleet is left alone before it counts as idle. An agent gives freed memory back every 20 s.
+const SETTLE: Duration = Duration::from_secs(25);
 
 /// How long one run measures.
 const WINDOW: Duration = Duration::from_secs(12);
