@@ -9,7 +9,7 @@ pub(super) const BOOT_UNMET: u64 = 0;
 
 /// The largest boot number that is believed while the clock shows 1970. Agents count their starts
 /// from the seconds of their clocks, and stay far below it.
-const BOOT_MAX_IN_1970: u64 = 1 << 40;
+pub(super) const BOOT_MAX_IN_1970: u64 = 1 << 40;
 
 /// A node in one of its lives. Down is terminal for a life and never for a node: the life with the
 /// larger (boot, renewal) wins.

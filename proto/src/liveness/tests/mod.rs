@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use rand::{RngExt, SeedableRng};
 
 use self::network::{Network, id, key};
+use super::identity::BOOT_MAX_IN_1970;
 use super::*;
 use crate::overlay::{KEPT_MAX, KEPT_MIN};
 
@@ -234,7 +235,7 @@ fn nobody_is_put_out_by_another_members_word() {
 
 #[test]
 fn no_life_that_another_member_makes_up_keeps_a_node_down() {
-    let latest = |net: &Network| (1 << 40) + net.now().wall_ms;
+    let latest = |net: &Network| BOOT_MAX_IN_1970 + net.now().wall_ms;
     let boots: [&dyn Fn(&Network) -> u64; 4] =
         [&|_| 1, &latest, &|_| (u64::MAX >> 1) - 1, &|_| u64::MAX];
     for (boot, renewal) in boots.iter().flat_map(|boot| [(boot, u32::MAX - 1), (boot, u32::MAX)]) {
