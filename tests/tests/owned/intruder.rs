@@ -1,6 +1,7 @@
 //! Somebody who has the key of a member, and does at random all that a member can do to the others.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -54,6 +55,9 @@ const FRAMES_KEPT: usize = 64;
 /// How long a peer may take to answer what it is told, and how long a session is held open.
 const PATIENCE: Duration = Duration::from_secs(2);
 const HELD_FOR: Duration = Duration::from_secs(60);
+
+/// How long it refuses members at most.
+const REFUSES_MS_MAX: u64 = 2_000;
 
 /// How many of a hundred pushes name a wrong floor. Their changes wait for a while.
 const WRONG_FLOOR_PERCENT: u64 = 10;
@@ -143,6 +147,14 @@ impl Deed {
     ];
 }
 
+/// How often it did a deed.
+#[derive(Debug, Default)]
+pub(crate) struct Done {
+    pub(crate) times: usize,
+    /// How many of these times it had a connection with each honest member.
+    pub(crate) reaching_all: usize,
+}
+
 /// Whoever has the key.
 pub(crate) struct Intruder {
     hostile: Hostile,
@@ -156,7 +168,7 @@ pub(crate) struct Intruder {
     said: VecDeque<Bytes>,
     guests: Vec<NodeId>,
     invites: usize,
-    done: BTreeMap<Deed, usize>,
+    done: BTreeMap<Deed, Done>,
 }
 
 impl Intruder {
@@ -217,17 +229,28 @@ impl Intruder {
     }
 
     /// Ends it. Answers with how often it did what.
-    pub(crate) fn done(self) -> BTreeMap<Deed, usize> {
+    pub(crate) fn done(self) -> BTreeMap<Deed, Done> {
         self.done
     }
 
-    /// Does one thing. It may reach nobody: the intruder refuses dials, and closes its connections.
+    /// Does one thing. Some deeds end its connections, so it first dials the members that it has lost.
     pub(crate) fn strike(&mut self, deed: Deed) {
-        *self.done.entry(deed).or_default() += 1;
+        let reaches_all = self.reconnect();
+        let done = self.done.entry(deed).or_default();
+        done.times += 1;
+        done.reaching_all += usize::from(reaches_all);
         if self.dice.chance(10) {
             self.listen();
         }
         self.commit(deed);
+    }
+
+    /// Dials each member that it has no connection with. Answers whether it reaches all.
+    fn reconnect(&self) -> bool {
+        let mesh = self.hostile.mesh();
+        let dial = async |other| tokio::time::timeout(PATIENCE, mesh.connect(other)).await;
+        let dials = self.hostile.others().iter().map(|other| self.hostile.run(dial(*other)));
+        dials.filter(|dial| !matches!(dial, Ok(Ok(())))).count() == 0
     }
 
     fn commit(&mut self, deed: Deed) {
@@ -334,7 +357,7 @@ impl Intruder {
             Deed::SendsAstray => self.send_astray(),
             Deed::SaysGoodbye => self.say_goodbye(),
             Deed::CallsOthersDead => self.call_others_dead(),
-            Deed::RefusesDials => self.turn(),
+            Deed::RefusesDials => self.refuse_dials(),
             Deed::SpoofsVitals => self.spoof_vitals(),
             Deed::FloodsWithDatagrams => {
                 let heard: Vec<_> = self.hostile.heard().into_iter().map(|d| d.bytes).collect();
@@ -688,7 +711,8 @@ impl Intruder {
         outputs.send.into_iter().for_each(|(to, bytes)| self.send_datagram(to, bytes.into()));
     }
 
-    fn turn(&mut self) {
+    /// Ends its connections, and refuses the members for a while. It cannot dial them meanwhile.
+    fn refuse_dials(&mut self) {
         let codes = [
             RefusalCode::WrongDataCenter,
             RefusalCode::NotMember,
@@ -697,23 +721,20 @@ impl Intruder {
             RefusalCode::Standalone,
             RefusalCode::DuplicateIdentity,
         ];
-        let manner = match self.dice.chance(30) {
-            true => Manner::Welcomes,
-            false => {
-                let code = *self.dice.pick(&codes).expect("there are codes");
-                // A removal that it signed itself.
-                let other = self.other();
-                let removal = Roster::default().removal(self.me(), now().wall_ms);
-                let mut change = self.draft(self.me());
-                change.path = member_path(&other);
-                change.set = removal.set.into_iter().collect();
-                let evidence = vec![signed(&change, self.hostile.key())];
-                Manner::Refuses(Refusal { evidence, ..Refusal::new(code, "you are not") })
-            }
-        };
-        self.hostile.turn(manner);
+        let code = *self.dice.pick(&codes).expect("there are codes");
+        // A removal that it signed itself.
+        let other = self.other();
+        let removal = Roster::default().removal(self.me(), now().wall_ms);
+        let mut change = self.draft(self.me());
+        change.path = member_path(&other);
+        change.set = removal.set.into_iter().collect();
+        let evidence = vec![signed(&change, self.hostile.key())];
+        let refusal = Refusal { evidence, ..Refusal::new(code, "you are not") };
+        self.hostile.turn(Manner::Refuses(refusal));
         // The others dial it once they have lost it.
         self.hostile.mesh().disconnect_all(CloseCode::Dropped, "");
+        thread::sleep(Duration::from_millis(self.dice.below(REFUSES_MS_MAX)));
+        self.hostile.turn(Manner::Welcomes);
     }
 
     fn spoof_vitals(&mut self) {

@@ -8,6 +8,7 @@
 mod intruder;
 mod writers;
 
+use std::collections::BTreeMap;
 use std::env;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -20,7 +21,7 @@ use peerage_tests::sim::dice::Dice;
 use peerage_tests::soak::seconds;
 use peerage_tests::{Agent, Fleet, Verdicts};
 
-use intruder::{Deed, GUEST, Intruder, OWN};
+use intruder::{Deed, Done, GUEST, Intruder, OWN};
 use writers::{Over, Writers, documents_below};
 
 /// How many agents there are.
@@ -78,7 +79,7 @@ fn an_owned_host_harms_no_other_and_what_it_did_is_taken_back() {
         fleet[0].cli(&["remove", &id, "--force"]).exits(0);
         fleet.all_see(owned.name(), &["removed"], LATER);
     });
-    println!("{:?}", intruder.done());
+    most_deeds_reached_all(&intruder.done());
     println!("{kept}");
 
     eventually("all honest nodes hold the same", ALIKE_WITHIN, || {
@@ -107,6 +108,15 @@ fn an_owned_host_harms_no_other_and_what_it_did_is_taken_back() {
     until("nothing else is left of its settings", LATER, left, Vec::is_empty);
     eventually("all hold the same again", ALIKE_WITHIN, || all_hold_the_same(&fleet));
     kept.are_all_on(&fleet);
+}
+
+/// Checks that the attack took place: a deed without a connection tries nothing.
+fn most_deeds_reached_all(done: &BTreeMap<Deed, Done>) {
+    println!("{done:?}");
+    let times: usize = done.values().map(|done| done.times).sum();
+    let reaching_all: usize = done.values().map(|done| done.reaching_all).sum();
+    println!("{reaching_all} of {times} deeds reached all members");
+    assert!(reaching_all * 2 > times, "only {reaching_all} of {times} deeds reached all members");
 }
 
 /// Checks that an agent's history of the owned node shows all [`TRACES`].
