@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use peerage::mesh::{read_frame, write_frame};
+use peerage::mesh::{DialError, read_frame, write_frame};
 use peerage_proto::access::{Asker, CallHead, Local, Rank};
 use peerage_proto::codec;
 use peerage_proto::id::{InviteId, NodeId};
@@ -25,6 +25,7 @@ use peerage_proto::time::{Hlc, Now};
 use peerage_proto::vitals::{Book, Vitals};
 use peerage_proto::wire::{CloseCode, Detour, Refusal, RefusalCode, StreamKind};
 use peerage_tests::hostile::{Hostile, Manner, now, signed};
+use peerage_tests::patience::{LATER, POLL, eventually};
 use peerage_tests::sim::dice::Dice;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -55,9 +56,6 @@ const FRAMES_KEPT: usize = 64;
 /// How long a peer may take to answer what it is told, and how long a session is held open.
 const PATIENCE: Duration = Duration::from_secs(2);
 const HELD_FOR: Duration = Duration::from_secs(60);
-
-/// How long it refuses members at most.
-const REFUSES_MS_MAX: u64 = 2_000;
 
 /// How many of a hundred pushes name a wrong floor. Their changes wait for a while.
 const WRONG_FLOOR_PERCENT: u64 = 10;
@@ -106,7 +104,7 @@ pub(crate) enum Deed {
     SaysGoodbye,
     /// It says that others are dead.
     CallsOthersDead,
-    /// It refuses whoever dials it, with evidence that proves nothing.
+    /// Until its next deed it refuses whoever dials it, with evidence that proves nothing.
     RefusesDials,
     /// It says of itself and others what is not so.
     SpoofsVitals,
@@ -147,14 +145,6 @@ impl Deed {
     ];
 }
 
-/// How often it did a deed.
-#[derive(Debug, Default)]
-pub(crate) struct Done {
-    pub(crate) times: usize,
-    /// How many of these times it had a connection with each honest member.
-    pub(crate) reaching_all: usize,
-}
-
 /// Whoever has the key.
 pub(crate) struct Intruder {
     hostile: Hostile,
@@ -168,7 +158,7 @@ pub(crate) struct Intruder {
     said: VecDeque<Bytes>,
     guests: Vec<NodeId>,
     invites: usize,
-    done: BTreeMap<Deed, Done>,
+    done: BTreeMap<Deed, usize>,
 }
 
 impl Intruder {
@@ -229,28 +219,25 @@ impl Intruder {
     }
 
     /// Ends it. Answers with how often it did what.
-    pub(crate) fn done(self) -> BTreeMap<Deed, Done> {
+    pub(crate) fn done(self) -> BTreeMap<Deed, usize> {
         self.done
     }
 
-    /// Does one thing. Some deeds end its connections, so it first dials the members that it has lost.
+    /// Does one thing, while it is connected with all members: earlier deeds may have ended connections.
     pub(crate) fn strike(&mut self, deed: Deed) {
-        let reaches_all = self.reconnect();
-        let done = self.done.entry(deed).or_default();
-        done.times += 1;
-        done.reaching_all += usize::from(reaches_all);
+        self.hostile.turn(Manner::Welcomes);
+        eventually("the intruder reaches all members", LATER, || self.reconnect());
+        *self.done.entry(deed).or_default() += 1;
         if self.dice.chance(10) {
             self.listen();
         }
         self.commit(deed);
     }
 
-    /// Dials each member that it has no connection with. Answers whether it reaches all.
-    fn reconnect(&self) -> bool {
-        let mesh = self.hostile.mesh();
-        let dial = async |other| tokio::time::timeout(PATIENCE, mesh.connect(other)).await;
-        let dials = self.hostile.others().iter().map(|other| self.hostile.run(dial(*other)));
-        dials.filter(|dial| !matches!(dial, Ok(Ok(())))).count() == 0
+    /// Dials each member that it has no connection with.
+    fn reconnect(&self) -> Result<(), DialError> {
+        let connect = |other: &NodeId| self.hostile.run(self.hostile.mesh().connect(*other));
+        self.hostile.others().iter().try_for_each(connect)
     }
 
     fn commit(&mut self, deed: Deed) {
@@ -711,7 +698,6 @@ impl Intruder {
         outputs.send.into_iter().for_each(|(to, bytes)| self.send_datagram(to, bytes.into()));
     }
 
-    /// Ends its connections, and refuses the members for a while. It cannot dial them meanwhile.
     fn refuse_dials(&mut self) {
         let codes = [
             RefusalCode::WrongDataCenter,
@@ -731,10 +717,12 @@ impl Intruder {
         let evidence = vec![signed(&change, self.hostile.key())];
         let refusal = Refusal { evidence, ..Refusal::new(code, "you are not") };
         self.hostile.turn(Manner::Refuses(refusal));
-        // The others dial it once they have lost it.
+        // Members that keep a connection with it dial it again. Among many guests there may be none.
+        let (dialled, begun) = (self.hostile.dialled(), Instant::now());
         self.hostile.mesh().disconnect_all(CloseCode::Dropped, "");
-        thread::sleep(Duration::from_millis(self.dice.below(REFUSES_MS_MAX)));
-        self.hostile.turn(Manner::Welcomes);
+        while self.hostile.dialled() == dialled && begun.elapsed() < PATIENCE {
+            thread::sleep(POLL);
+        }
     }
 
     fn spoof_vitals(&mut self) {
