@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
-use peerage::mesh::{Datagram, Gate, Mesh, Router, Underlay, Verdict};
+use peerage::mesh::{Datagram, DialError, Gate, Mesh, Router, Underlay, Verdict};
 use peerage_proto::address::Address;
 use peerage_proto::codec;
 use peerage_proto::id::{DataCenterId, NodeId};
@@ -153,9 +153,15 @@ impl Hostile {
     /// # Panics
     /// When one does not let it in.
     pub fn connect(&self) {
-        for node in &self.others {
-            self.runtime.block_on(self.mesh.connect(*node)).expect("it is a member");
-        }
+        self.try_connect().expect("it is a member");
+    }
+
+    /// Dials each other member that it has no connection with.
+    ///
+    /// # Errors
+    /// That of the first dial that fails.
+    pub fn try_connect(&self) -> Result<(), DialError> {
+        self.others.iter().try_for_each(|node| self.runtime.block_on(self.mesh.connect(*node)))
     }
 
     /// Sends a message to each other member.

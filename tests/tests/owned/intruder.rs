@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use peerage::mesh::{DialError, read_frame, write_frame};
+use peerage::mesh::{read_frame, write_frame};
 use peerage_proto::access::{Asker, CallHead, Local, Rank};
 use peerage_proto::codec;
 use peerage_proto::id::{InviteId, NodeId};
@@ -226,18 +226,12 @@ impl Intruder {
     /// Does one thing, while it is connected with all members: earlier deeds may have ended connections.
     pub(crate) fn strike(&mut self, deed: Deed) {
         self.hostile.turn(Manner::Welcomes);
-        eventually("the intruder reaches all members", LATER, || self.reconnect());
+        eventually("the intruder reaches all members", LATER, || self.hostile.try_connect());
         *self.done.entry(deed).or_default() += 1;
         if self.dice.chance(10) {
             self.listen();
         }
         self.commit(deed);
-    }
-
-    /// Dials each member that it has no connection with.
-    fn reconnect(&self) -> Result<(), DialError> {
-        let connect = |other: &NodeId| self.hostile.run(self.hostile.mesh().connect(*other));
-        self.hostile.others().iter().try_for_each(connect)
     }
 
     fn commit(&mut self, deed: Deed) {
