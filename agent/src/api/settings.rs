@@ -481,7 +481,7 @@ pub(super) async fn transact(
     decide: impl FnOnce(&Replica, &Views) -> Answer<Edits> + Send + 'static,
 ) -> Answer<(Vec<Written>, WaitOutcome)> {
     let membership = member(node)?;
-    let of = u32::try_from(membership.roster().current().count()).unwrap_or(u32::MAX);
+    let of = u32::try_from(membership.roster().count()).unwrap_or(u32::MAX);
     if wait.needed(of) > of.max(1) {
         let message = format!("there are {of} nodes: a write cannot be on {wait} of them");
         return Err(ApiError::new(ErrorCode::BadRequest, message));
@@ -542,7 +542,7 @@ pub(super) fn outcome_of_one(
 }
 
 fn everywhere(roster: &Roster, wait: Wait) -> WaitOutcome {
-    let of = u32::try_from(roster.current().count()).unwrap_or(u32::MAX);
+    let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
     WaitOutcome {
         wanted: wait,
         reached: of,
@@ -555,7 +555,7 @@ fn everywhere(roster: &Roster, wait: Wait) -> WaitOutcome {
 
 /// What is known of a write for which no receipts were asked.
 pub(super) fn here_alone(roster: &Roster, wait: Wait) -> WaitOutcome {
-    let of = u32::try_from(roster.current().count()).unwrap_or(u32::MAX);
+    let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
     let met = wait.needed(of) <= 1;
     WaitOutcome { wanted: wait, reached: 1, of, met, missing: Vec::new(), reasons: Vec::new() }
 }
@@ -569,7 +569,7 @@ async fn reached(
     receipts: &crate::replica::receipts::Expected,
 ) -> WaitOutcome {
     let (me, roster) = (members.me, members.roster());
-    let of = u32::try_from(roster.current().count()).unwrap_or(u32::MAX);
+    let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
     let count = |nodes: &BTreeSet<_>| {
         let members = nodes.iter().filter(|id| roster.is_current(id) && **id != me);
         1 + u32::try_from(members.count()).unwrap_or(u32::MAX - 1)

@@ -180,7 +180,7 @@ async fn join(node: &Node, request: Join) -> Answer<Joined> {
         },
         node: Named { name: node.name(), id: node.id().to_string() },
         seed,
-        members: u32::try_from(roster.current().count()).unwrap_or(u32::MAX),
+        members: u32::try_from(roster.count()).unwrap_or(u32::MAX),
         already,
     })
 }

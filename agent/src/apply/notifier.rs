@@ -245,7 +245,7 @@ impl Notifier {
     fn step(&mut self) {
         let (now, membership) = (self.node.now(), &self.courier.membership);
         let (roster, mut given_up) = (membership.roster(), 0);
-        let is_alone = || membership.members.alive().is_empty() && roster.current().count() > 2;
+        let is_alone = || membership.members.alive().is_empty() && roster.count() > 2;
         for (target, lane) in &mut self.lanes {
             let Some(fields) = self.routes.target(target) else { continue };
             let senders = || {

@@ -37,7 +37,7 @@ pub(super) async fn follow_liveness(
                 let roster = members.roster();
                 let happening = Happening::of_liveness(&event, &roster);
                 // After a start every member is heard of for the first time, however many there are.
-                let is_news = event.why != Why::Met || roster.current().count() <= MET_TOLD_MAX;
+                let is_news = event.why != Why::Met || roster.count() <= MET_TOLD_MAX;
                 match is_news {
                     true => info!("{}", happening.message),
                     false => debug!("{}", happening.message),

@@ -68,7 +68,7 @@ impl Fleet {
     /// How much an order counts, in percent. A side of a partition pays for the other sides, too, so that it spends
     /// only its share.
     pub(super) fn weight(&self) -> u64 {
-        (100 * self.roster.current().count() / self.present().count().max(1)) as u64
+        (100 * self.roster.count() / self.present().count().max(1)) as u64
     }
 }
 

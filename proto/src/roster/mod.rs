@@ -76,6 +76,8 @@ pub struct Roster {
     pub datacenter_name: String,
     /// Each member is shared with earlier and later rosters, for most members do not change.
     members: BTreeMap<NodeId, Arc<Member>>,
+    /// The ids of the members that belong now, sorted. Many callers ask for nothing else.
+    current: Vec<NodeId>,
     invites: BTreeMap<InviteId, InviteRecord>,
 }
 
@@ -112,6 +114,7 @@ impl Roster {
             }
         }
         roster.settle_removals();
+        roster.current = roster.current().map(|member| member.id).collect();
         roster.settle_claims();
         roster.settle_names();
         roster.settle_acceptance();
@@ -134,9 +137,14 @@ impl Roster {
         self.all().filter(|m| m.is_current())
     }
 
+    /// How many nodes belong now.
+    pub fn count(&self) -> usize {
+        self.current.len()
+    }
+
     /// The nodes that belong now, without this one.
     pub fn others(&self, me: NodeId) -> impl Iterator<Item = NodeId> {
-        self.current().map(|member| member.id).filter(move |id| *id != me)
+        self.current.iter().copied().filter(move |id| *id != me)
     }
 
     /// What is known of a node; none for a stranger.
@@ -146,7 +154,7 @@ impl Roster {
 
     /// Whether a node belongs now.
     pub fn is_current(&self, id: &NodeId) -> bool {
-        self.member(id).is_some_and(Member::is_current)
+        self.current.binary_search(id).is_ok()
     }
 
     /// The name that a node shows; the beginning of its id where it is a stranger.

@@ -138,7 +138,7 @@ impl Serve<RolloverAccount> for Agent {
         let (office, name) = (self.office()?, request.name);
         if self.acme_account(&name)?.next_key.is_none() {
             let fleet = office.fleet();
-            if 2 * fleet.present().count() < fleet.roster.current().count() {
+            if 2 * fleet.present().count() < fleet.roster.count() {
                 return Err(refused(
                     "most members are out of reach, and would be left with a dead key",
                 )
