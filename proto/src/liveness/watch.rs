@@ -39,12 +39,28 @@ pub(super) struct Watch {
     marks: (u32, u32),
     /// In how many beats in a row the expected member had another view.
     other_views: u32,
+    /// The difference between this node's view and that member's, and in how many beats in a row it was so.
+    difference: (u32, u32),
 }
 
 impl Watch {
     /// Awaits nothing from this member any more. Returns its side if something was awaited.
     pub(super) fn forget(&mut self, node: NodeId) -> Option<Side> {
         self.awaited.remove(&node).map(|(side, _)| side)
+    }
+
+    /// Takes note of this node's view and that of the expected member, at a beat. Answers whether this
+    /// node asks for that member's table.
+    fn wants_table(&mut self, own: u32, theirs: u32) -> bool {
+        // A view is a sum, so news that both have heard leave the difference as it is.
+        let (difference, (before, beats)) = (own.wrapping_sub(theirs), self.difference);
+        let beats = if difference == before { beats.wrapping_add(1) } else { 1 };
+        self.difference = (difference, beats);
+        self.other_views = if difference == 0 { 0 } else { self.other_views.wrapping_add(1) };
+        // While the difference changes, news are still on their way. A difference that a table does not
+        // end is looked at ever more rarely.
+        let lasts = beats > 1 && beats.is_power_of_two();
+        difference != 0 && (lasts || self.other_views.is_multiple_of(pace::COMPARE_BEATS_MAX))
     }
 }
 
@@ -206,12 +222,27 @@ impl Liveness {
         if !is_expected || self.table.count(State::Unknown) > 0 {
             return;
         }
-        let agrees = beat.view == self.table.view(&self.life);
-        let count = if agrees { 0 } else { self.watch.other_views.wrapping_add(1) };
-        self.watch.other_views = count;
-        // A difference that a table does not end is looked at ever more rarely.
-        if count > 1 && (count.is_power_of_two() || count.is_multiple_of(pace::COMPARE_BEATS_MAX)) {
+        if self.watch.wants_table(self.table.view(&self.life), beat.view) {
             self.send(node, Message::Announce(Wanted::All), Vec::new());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// At which of 70 beats a node asks for a table, where the two views are so at each beat.
+    fn asked_at(views: impl Fn(u32) -> (u32, u32)) -> Vec<u32> {
+        let mut watch = Watch::default();
+        (1..=70).filter(|beat| watch.wants_table(views(*beat).0, views(*beat).1)).collect()
+    }
+
+    #[test]
+    fn a_table_is_asked_for_soon_where_a_difference_lasts_and_rarely_while_it_changes() {
+        assert_eq!(asked_at(|beat| (beat, beat)), [0; 0]);
+        assert_eq!(asked_at(|beat| (beat, beat + 1)), [2, 4, 8, 16, 32, 64]);
+        assert_eq!(asked_at(|beat| (beat, 0)), [32, 64]);
+        assert_eq!(asked_at(|beat| (beat.min(60), 0)), [32, 61, 63, 64, 67]);
     }
 }
