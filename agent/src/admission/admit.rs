@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use peerage_proto::access::Access;
 use peerage_proto::address::Address;
-use peerage_proto::admission::exchange::{JoinerFrame, MemberFrame};
+use peerage_proto::admission::exchange::{JoinerFrame, MemberFrame, wait_for_joiners};
 use peerage_proto::admission::refusal::Refusal;
 use peerage_proto::admission::verdict::Judged;
 use peerage_proto::door::Source;
@@ -105,7 +105,7 @@ impl<S: Surroundings> Admitter<S> {
                 Err(refusal) => refuse(&mut send, refusal).await,
             };
         }
-        match self.admit(&mut send, &mut recv, &asks, at_door).await {
+        match self.admit(connection, &mut send, &mut recv, &asks, at_door).await {
             Ok(judged) => {
                 info!(name = %judged.name, node = %joiner.short(), "admitted");
                 // The joiner closes once it has the last frame on disk.
@@ -137,6 +137,7 @@ impl<S: Surroundings> Admitter<S> {
 
     async fn admit(
         &self,
+        connection: &Connection,
         send: &mut SendStream,
         recv: &mut RecvStream,
         asks: &Asks,
@@ -154,6 +155,9 @@ impl<S: Surroundings> Admitter<S> {
         }
         self.check_gone(&judged).await?;
         let seen = self.check_reachable(asks).await?;
+        // Where uses are counted, all members are asked right before each write, and not for many at once.
+        let is_counted = judged.terms.uses.is_some() || judged.terms.strict;
+        let preparing = (!is_counted).then(|| self.pending.together.prepare());
         let member = self.roster().name_of(&self.me);
         write(send, &MemberFrame::Welcome { member }).await?;
         let given = |replica: &Replica| (replica.holdings(), replica.agreements());
@@ -168,6 +172,11 @@ impl<S: Surroundings> Admitter<S> {
         write(send, &MemberFrame::Done(Seen { vector, tallies })).await?;
         if read(recv).await? != JoinerFrame::Ready {
             return Err(AdmissionError::Joiner("said something out of turn").into());
+        }
+        if let Some(preparing) = preparing {
+            preparing.ready(wait_for_joiners(self.roster().count())).await;
+            // The joiner may have given up meanwhile.
+            connection.close_reason().map_or(Ok(()), Err)?;
         }
         if !judged.already {
             // Once more, right before the write: another member may have let someone in meanwhile.

@@ -13,6 +13,7 @@ mod replacing;
 mod standalone;
 pub mod steps;
 mod surroundings;
+mod together;
 mod uses;
 
 pub use admit::{Admitter, Refusals};

@@ -10,6 +10,8 @@ use peerage_proto::admission::exchange::LISTED_MAX;
 use peerage_proto::id::{InviteId, NodeId};
 use tokio::time::Instant;
 
+use super::together::Together;
+
 /// How long an admission under way counts as a use of its invitation.
 const PENDING_FOR: Duration = Duration::from_secs(30);
 
@@ -19,6 +21,7 @@ pub struct Pending {
     invites: Mutex<BTreeMap<InviteId, BTreeMap<NodeId, Instant>>>,
     /// The joiners that are being served here, from which address, and how many times.
     served: Mutex<BTreeMap<NodeId, (SocketAddr, usize)>>,
+    pub(super) together: Together,
 }
 
 impl Pending {

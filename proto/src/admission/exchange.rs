@@ -2,6 +2,8 @@
 //! request, verdict, the whole state, "ready", admission. Neither side writes anything before the
 //! joiner is ready. A joiner that crashes after that is already admitted and asks again.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -10,6 +12,17 @@ use super::verdict::JoinRequest;
 use crate::codec::{self, DecodeError};
 use crate::id::{InviteId, NodeId};
 use crate::replica::sync::Seen;
+
+/// The more members there are, the more work is saved where admissions share a commit.
+const JOINERS_WAIT_PER_MEMBER: Duration = Duration::from_millis(3);
+const JOINERS_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// How long a joiner that is ready waits for other joiners, where there are so many members: 3 ms for each,
+/// and at most a second.
+pub fn wait_for_joiners(members: usize) -> Duration {
+    let members = u32::try_from(members).unwrap_or(u32::MAX);
+    JOINERS_WAIT_PER_MEMBER.saturating_mul(members).min(JOINERS_WAIT_MAX)
+}
 
 /// What the joiner says.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
