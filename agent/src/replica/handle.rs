@@ -92,6 +92,8 @@ impl<E> From<WriteFailure> for Untransacted<E> {
 /// What a member says with the changes that it pushes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Push {
+    /// The member.
+    pub(super) from: NodeId,
     /// The id of the floor on which it stands.
     pub(super) floor: u64,
     /// Whether it waits for a receipt.

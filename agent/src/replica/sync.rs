@@ -182,7 +182,7 @@ pub async fn take_push<B: Outbox>(
                     owed.entry(node).or_default().push(*dot);
                 }
             }
-            let push = Push { floor, receipt };
+            let push = Push { from, floor, receipt };
             if !replica.merge_pushed(new.clone(), relay, push).await? {
                 let rests = move |replica: &Replica| replica.stored_floor().rests_on(floor);
                 let kept = move |replica: &Replica| dots.iter().all(|dot| replica.keeps(dot));

@@ -233,8 +233,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                 }
             }
             Request::Merge { changes, relay, proof, push, reply } => {
-                if push.is_some() {
-                    self.bundle.0.note_company();
+                if let Some(push) = push {
+                    self.bundle.0.note_company(push.from);
                 }
                 let all = match proof {
                     true => desk.merge_proof(changes, relay, now),
@@ -324,7 +324,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             self.bundle.1 = floor;
         }
         self.publish(views);
-        self.bundle.0.add(self.desk.replica().node_id(), push);
+        self.bundle.0.add(self.desk.replica().node_id(), push, self.clock.now().mono);
         if ask.is_empty() {
             self.push_what_is_due();
         } else {
@@ -455,7 +455,7 @@ mod tests {
         let (first, acknowledged) = first.expect("nobody had the name");
         assert!(acknowledged.written[0].change.is_some());
         assert!(matches!(second, Err(Untransacted::Decided(holder)) if holder == first));
-        assert_eq!(replica.views().borrow().roster.current().count(), 1);
+        assert_eq!(replica.views().borrow().roster.count(), 1);
     }
 
     #[tokio::test]
@@ -474,7 +474,7 @@ mod tests {
         let ((), acknowledged) = replica.transact(actor(), false, decide).await.unwrap();
         assert_eq!(acknowledged.written.len(), 3);
         assert!(views.has_changed().unwrap());
-        assert_eq!(views.borrow_and_update().roster.current().count(), 3);
+        assert_eq!(views.borrow_and_update().roster.count(), 3);
         let nothing = replica.transact(actor(), false, |_, _| Ok::<_, ()>((7, Edits::new()))).await;
         let (answer, acknowledged) = nothing.unwrap();
         assert!(answer == 7 && acknowledged.written.is_empty() && !views.has_changed().unwrap());
@@ -502,7 +502,7 @@ mod tests {
     impl Outlet for Recorder {
         fn push(&mut self, changes: &[SignedChange], _: bool, _: u64) {
             let paths = changes.iter().map(|change| change.path.to_string()).collect();
-            let _ = self.1.send((paths, self.0.borrow().roster.current().count()));
+            let _ = self.1.send((paths, self.0.borrow().roster.count()));
         }
 
         fn tell(&mut self, _: &[SignedChange]) {}
@@ -531,8 +531,8 @@ mod tests {
         })
         .await;
         assert_eq!(pushes.try_recv().unwrap().1, 1);
-        let push =
-            Push { floor: replica.read(|it| it.floor().mark().id).await.unwrap(), receipt: false };
+        let floor = replica.read(|it| it.floor().mark().id).await.unwrap();
+        let push = Push { from: OTHER, floor, receipt: false };
         replica.merge_pushed(Vec::new(), false, push).await.unwrap();
         write(&replica, false, |_| {
             let set = [("f".parse().unwrap(), 1.into())].into();

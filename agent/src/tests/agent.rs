@@ -115,7 +115,7 @@ impl Agent {
     async fn admit(&self, joiner: Self) -> Self {
         let token = self.do_it("invite").await.out;
         joiner.do_it(&format!("join {}", token.trim())).await;
-        let members = joiner.node.membership().unwrap().roster().current().count();
+        let members = joiner.node.membership().unwrap().roster().count();
         for agent in [self, &joiner] {
             agent.sees(members, "alive").await;
         }

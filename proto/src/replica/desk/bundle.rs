@@ -7,6 +7,7 @@
 //! of a node that is the only one to write. Changes that this node passes on for others wait in the
 //! same way, and keep their signatures.
 
+use std::collections::BTreeSet;
 use std::mem;
 use std::time::Duration;
 
@@ -24,6 +25,13 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 /// Changes that are passed on never wait so long, since they wait on every node on their way.
 const BUSY_WAIT_COMMITS: u32 = 48;
 
+/// The more members push changes, the more of a node's time goes into their pushes. So a busy node waits as
+/// long as so many commits take for each member that pushed meanwhile, if that is longer.
+const BUSY_WAIT_COMMITS_PER_NODE: u32 = 16;
+
+/// A bundle leaves earlier where its node has written nothing for as long as so many commits take.
+const QUIET_COMMITS: u32 = 32;
+
 /// One commit counts for this part of the mean (as in RFC 6298).
 const SMOOTHING: u32 = 8;
 
@@ -35,8 +43,10 @@ const BYTES_MAX: usize = 64 * 1024;
 pub struct Bundle {
     own: Waiting,
     passed_on: Waiting,
-    /// Whether changes of other nodes came since this node pushed its own.
-    has_company: bool,
+    /// The members that pushed changes since this node pushed its own. Bounded by the roster.
+    company: BTreeSet<NodeId>,
+    /// When this node's latest change was added.
+    written: Duration,
     /// Whether the last push of this node's own changes was of several commits.
     is_busy: bool,
     /// How long commits lately took.
@@ -83,9 +93,9 @@ impl Bundle {
         self.commit = (sum / SMOOTHING).min(longest);
     }
 
-    /// Another node pushed changes.
-    pub fn note_company(&mut self) {
-        self.has_company = true;
+    /// Another member pushed changes.
+    pub fn note_company(&mut self, member: NodeId) {
+        self.company.insert(member);
     }
 
     /// The node is about to stop: from now on nothing waits.
@@ -94,8 +104,12 @@ impl Bundle {
     }
 
     /// Takes in what the node `me` is to push of one commit.
-    pub fn add(&mut self, me: NodeId, changes: Vec<SignedChange>) {
-        let (own, passed_on) = changes.into_iter().partition(|it| it.dot.writer.node == me);
+    pub fn add(&mut self, me: NodeId, changes: Vec<SignedChange>, now: Duration) {
+        let (own, passed_on): (Vec<_>, _) =
+            changes.into_iter().partition(|it| it.dot.writer.node == me);
+        if !own.is_empty() {
+            self.written = now;
+        }
         self.own.add(own);
         self.passed_on.add(passed_on);
     }
@@ -107,8 +121,10 @@ impl Bundle {
             (waits && !self.is_stopping).then(|| (self.commit * commits).min(WAIT_MAX))
         };
         let is_plain = !self.own.changes.iter().any(|it| it.path.is_reserved());
-        let commits = if self.is_busy { BUSY_WAIT_COMMITS } else { WAIT_COMMITS };
-        let own = self.own.due(wait(commits, self.has_company && is_plain));
+        let busy = BUSY_WAIT_COMMITS.max(BUSY_WAIT_COMMITS_PER_NODE * self.company.len() as u32);
+        let commits = if self.is_busy { busy } else { WAIT_COMMITS };
+        let own = self.own.due(wait(commits, !self.company.is_empty() && is_plain));
+        let own = own.map(|due| due.min(self.written + self.commit * QUIET_COMMITS));
         let ends = self.passed_on.changes.iter().any(|it| ends_something(it));
         own.into_iter().chain(self.passed_on.due(wait(WAIT_COMMITS, !ends))).min()
     }
@@ -116,8 +132,8 @@ impl Bundle {
     /// The changes to be pushed now. `key` is that of this node.
     pub(super) fn take(&mut self, key: &Keypair, now: Duration) -> Vec<SignedChange> {
         let (commits, mut own) = (self.own.commits, self.own.take(now));
-        self.has_company &= commits == 0;
         if commits > 0 {
+            self.company.clear();
             self.is_busy = commits > 1;
         }
         if commits > 1 {
@@ -156,32 +172,49 @@ mod tests {
     fn a_write_waits_only_soon_after_a_push_and_while_others_write_too() {
         let (mut bundle, changes) = (Bundle::default(), written(SIGNED_TOGETHER_MAX + 1));
         bundle.note_commit(SMOOTHING * MS);
-        bundle.note_company();
+        bundle.note_company(NodeId([2; 32]));
         assert_eq!(bundle.due(), None);
-        bundle.add(key().node_id(), changes[..1].to_vec());
+        bundle.add(key().node_id(), changes[..1].to_vec(), 5 * MS);
         assert_eq!(bundle.due(), Some(Duration::ZERO), "it is the first");
         assert_eq!(bundle.take(&key(), 5 * MS).len(), 1);
-        bundle.add(key().node_id(), changes[1..2].to_vec());
+        bundle.add(key().node_id(), changes[1..2].to_vec(), 5 * MS);
         assert_eq!(bundle.due(), Some(Duration::ZERO), "nobody else writes");
-        bundle.note_company();
+        bundle.note_company(NodeId([2; 32]));
         assert_eq!(bundle.due(), Some((5 + WAIT_COMMITS) * MS));
         (0..SMOOTHING).for_each(|_| bundle.note_commit(Duration::from_secs(9)));
         assert_eq!(bundle.due(), Some(5 * MS + WAIT_MAX));
-        bundle.add(key().node_id(), changes[2..].to_vec());
+        bundle.add(key().node_id(), changes[2..].to_vec(), 5 * MS);
         assert_eq!(bundle.due(), Some(Duration::ZERO), "it is full");
     }
 
+    /// A bundle whose commits take 1 ms. It pushed so many commits at the time 0, and then so many other
+    /// members pushed. Its next change was written at the time `at`.
+    fn after_a_push(commits: usize, company: u8, at: Duration) -> Bundle {
+        let (mut bundle, changes, me) = (Bundle::default(), written(3), key().node_id());
+        bundle.note_commit(SMOOTHING * MS);
+        bundle.note_company(NodeId([255; 32]));
+        changes[..commits].iter().for_each(|it| bundle.add(me, vec![it.clone()], Duration::ZERO));
+        bundle.take(&key(), Duration::ZERO);
+        (0..2 * company).for_each(|n| bundle.note_company(NodeId([n / 2; 32])));
+        bundle.add(me, changes[2..].to_vec(), at);
+        bundle
+    }
+
     #[test]
-    fn a_write_waits_longer_only_while_pushes_are_of_several_commits() {
-        for (commits, waits) in [(1, WAIT_COMMITS), (2, BUSY_WAIT_COMMITS)] {
-            let (mut bundle, changes) = (Bundle::default(), written(3));
-            bundle.note_commit(SMOOTHING * MS);
-            changes[..commits].iter().for_each(|it| bundle.add(key().node_id(), vec![it.clone()]));
-            bundle.take(&key(), MS);
-            bundle.note_company();
-            bundle.add(key().node_id(), changes[2..].to_vec());
-            assert_eq!(bundle.due(), Some((1 + waits) * MS));
-        }
+    fn a_write_waits_longer_only_while_pushes_are_of_several_commits_and_the_more_nodes_write() {
+        let due = |commits, company| after_a_push(commits, company, WAIT_MAX).due().unwrap();
+        assert_eq!([due(1, 1), due(1, 31)], [WAIT_COMMITS * MS; 2]);
+        assert_eq!(due(2, 1), BUSY_WAIT_COMMITS * MS);
+        assert_eq!(due(2, 9), 9 * BUSY_WAIT_COMMITS_PER_NODE * MS);
+        assert_eq!(due(2, 100), WAIT_MAX);
+    }
+
+    #[test]
+    fn a_bundle_leaves_soon_after_its_node_has_stopped_writing() {
+        let mut bundle = after_a_push(2, 31, MS);
+        // A commit of other nodes' changes puts nothing off.
+        bundle.add(key().node_id(), Vec::new(), 9 * MS);
+        assert_eq!(bundle.due(), Some((1 + QUIET_COMMITS) * MS));
     }
 
     #[test]
@@ -189,10 +222,12 @@ mod tests {
         let (mut bundle, changes, me) =
             (Bundle::default(), written(3), Keypair::from_seed([2; 32]));
         bundle.note_commit(SMOOTHING * MS);
-        bundle.add(me.node_id(), changes[..1].to_vec());
+        bundle.add(me.node_id(), changes[..1].to_vec(), 5 * MS);
         assert_eq!(bundle.due(), Some(Duration::ZERO));
         bundle.take(&me, MS);
-        changes[1..].iter().for_each(|change| bundle.add(me.node_id(), vec![change.clone()]));
+        changes[1..]
+            .iter()
+            .for_each(|change| bundle.add(me.node_id(), vec![change.clone()], 5 * MS));
         assert_eq!(bundle.due(), Some((1 + WAIT_COMMITS) * MS));
         bundle.end_waiting();
         assert_eq!(bundle.due(), Some(Duration::ZERO));
@@ -204,13 +239,13 @@ mod tests {
     fn a_removal_of_a_member_is_passed_on_at_once() {
         let (mut bundle, me) = (Bundle::default(), Keypair::from_seed([2; 32]));
         bundle.note_commit(SMOOTHING * MS);
-        bundle.add(me.node_id(), written(1));
+        bundle.add(me.node_id(), written(1), 5 * MS);
         bundle.take(&me, MS);
         let mut replica = Replica::new(DataCenterId([1; 16]), key(), Limits::default());
         let edit = Edit { set: [("removed".parse().unwrap(), 1.into())].into(), ..Edit::default() };
         let (path, now) = (Path::of_member(&me.node_id()), Now { mono: MS, wall_ms: 1_000 });
         let removal = replica.write(&path, edit, Actor::agent(), 1, now).unwrap().0.change;
-        bundle.add(me.node_id(), Vec::from_iter(removal));
+        bundle.add(me.node_id(), Vec::from_iter(removal), 5 * MS);
         assert_eq!(bundle.due(), Some(Duration::ZERO));
     }
 
@@ -219,7 +254,7 @@ mod tests {
         let (mut bundle, mut changes) = (Bundle::default(), written(6));
         // The numbers of the changes under one signature follow on each other.
         changes.remove(4);
-        changes.iter().for_each(|change| bundle.add(key().node_id(), vec![change.clone()]));
+        changes.iter().for_each(|change| bundle.add(key().node_id(), vec![change.clone()], 5 * MS));
         let sent = bundle.take(&key(), MS);
         let read = sent.iter().map(|change| SignedChange::verify(change.bytes()).unwrap());
         assert!(read.zip(&changes).all(|(read, change)| read.is(change) && *read == **change));
