@@ -1,6 +1,6 @@
 //! What joiner and member say to each other, in this order, on one stream of the join protocol:
 //! request, verdict, the whole state, "ready", admission. Neither side writes anything before the
-//! joiner is ready. A joiner that crashes after that is already admitted and asks again.
+//! joiner is ready. A joiner that crashes after that may be admitted already, and asks again.
 
 use std::time::Duration;
 
