@@ -155,9 +155,8 @@ impl<S: Surroundings> Admitter<S> {
         }
         self.check_gone(&judged).await?;
         let seen = self.check_reachable(asks).await?;
-        // Where uses are counted, all members are asked right before each write, and not for many at once.
-        let is_counted = judged.terms.uses.is_some() || judged.terms.strict;
-        let preparing = (!is_counted).then(|| self.pending.together.prepare());
+        let comes_alone = judged.terms.needs_asking(self.me);
+        let preparing = (!comes_alone).then(|| self.pending.together.prepare());
         let member = self.roster().name_of(&self.me);
         write(send, &MemberFrame::Welcome { member }).await?;
         let given = |replica: &Replica| (replica.holdings(), replica.agreements());

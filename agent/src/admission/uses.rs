@@ -25,12 +25,13 @@ const USES_TIMEOUT: Duration = Duration::from_secs(1);
 impl<S: Surroundings> Admitter<S> {
     /// Asks the members alive, so that an invitation is not used twice at once.
     pub(super) async fn check_uses(&self, terms: &Terms, joiner: NodeId) -> Result<(), Refusal> {
+        if !terms.needs_asking(self.me) {
+            return Ok(());
+        }
         let question = UsesQuestion { invite: terms.invite, joiner };
         let mut asked = self.surroundings.alive();
         if terms.strict && terms.issuer != self.me {
             asked.insert(terms.issuer);
-        } else if terms.uses.is_none() {
-            return Ok(());
         }
         let mut asking = tokio::task::JoinSet::new();
         for member in asked {

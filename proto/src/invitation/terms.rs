@@ -61,6 +61,12 @@ impl Terms {
     pub fn fit(&self) -> bool {
         codec::encode(self).len() <= TERMS_BYTES_MAX
     }
+
+    /// Whether `member` asks the other members before it admits a node by these terms. It asks right
+    /// before each admission, so such joiners are not let in together.
+    pub fn needs_asking(&self, member: NodeId) -> bool {
+        self.uses.is_some() || (self.strict && self.issuer != member)
+    }
 }
 
 /// Terms with their issuer's signature: what the joiner shows, without the secret.

@@ -42,6 +42,18 @@ fn sample() -> JoinInformation {
 }
 
 #[test]
+fn others_are_asked_where_uses_are_counted_or_the_issuer_must_answer() {
+    let terms = sample().invitation.terms().clone();
+    let asks = |uses, strict| {
+        let terms = Terms { uses, strict, ..terms.clone() };
+        [terms.issuer, NodeId([9; 32])].map(|member| terms.needs_asking(member))
+    };
+    assert_eq!(asks(None, false), [false, false]);
+    assert_eq!(asks(None, true), [false, true]);
+    assert_eq!(asks(Some(3), false), [true, true]);
+}
+
+#[test]
 fn the_string_reads_back_also_across_line_breaks() {
     let token = sample();
     let text = token.to_string();
