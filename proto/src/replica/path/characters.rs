@@ -31,7 +31,7 @@ const INVISIBLE: [RangeInclusive<u32>; 18] = [
 /// Whether a character shows nothing by itself: a joiner, a space of no width, a change of
 /// direction, a filler, a choice of a variant.
 pub(super) fn is_invisible(c: char) -> bool {
-    INVISIBLE.iter().any(|range| range.contains(&u32::from(c)))
+    !c.is_ascii() && INVISIBLE.iter().any(|range| range.contains(&u32::from(c)))
 }
 
 /// Whether a character is written on or around the letter before it: an accent, a vowel sign, a
