@@ -30,6 +30,13 @@ pub const REFUSE_BELOW: Duration = Duration::from_secs(50);
 /// How long a measurement counts; each is renewed several times in that time.
 pub const MEASURED_FOR: Duration = Duration::from_secs(5 * 60);
 
+/// Whether a peer must be asked for its clock, where a message of that peer shows it so far ahead. A
+/// message that waited on a busy host makes its sender's clock look behind. Only a question with its answer
+/// bounds that error (RFC 5905, section 8).
+pub fn may_have_waited(ahead_ms: i64) -> bool {
+    ahead_ms < 0 && off(ahead_ms) >= WARN_BELOW
+}
+
 /// How this node's clock compares with the clocks of its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Estimate {

@@ -1,9 +1,11 @@
 //! Wrong clocks: the members see and tell them, a node whose clock is far off does not write, and
 //! nobody else's clock follows it.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use peerage_proto::wire::{ClockReading, StreamKind};
 use peerage_tests::faketime::{self, MISSING};
+use peerage_tests::hostile::{Hostile, Manner, now};
 use peerage_tests::patience::{LATER, eventually, until};
 use peerage_tests::{Agent, Fleet, skipped};
 use serde_json::{Value, json};
@@ -42,6 +44,29 @@ fn a_clock_that_is_seconds_off_is_told_everywhere_and_goes_on_writing() {
     until("it is right again", JUDGED, || notice_of(&fleet[2]), Value::is_null);
     let told = events(&fleet[2], "clock");
     assert_eq!(told.len(), 2, "warned once, and told once that it is over: {told:?}");
+}
+
+/// On a busy host, agents with one and the same clock warned that theirs was seconds ahead.
+#[test]
+fn a_question_that_waited_causes_no_warning_and_one_from_the_future_does() {
+    let mut fleet = Fleet::found(2);
+    let peer = Hostile::takes_over(&mut fleet.take(1), Manner::Welcomes);
+    let ask = |ahead_ms| {
+        let wall_ms = now().wall_ms.saturating_add_signed(ahead_ms);
+        let (node, question) = (peer.others()[0], ClockReading { wall_ms }.encode());
+        // The agent closes the connection when it calls the peer down; the next question opens one.
+        let _ = peer.try_connect();
+        peer.run(peer.mesh().ask(node, StreamKind::Clock, &question, LATER)).is_ok()
+    };
+
+    until("it is asked", LATER, || ask(-5_000), |is_answered| *is_answered);
+    let begun = Instant::now();
+    let seen = || (ask(-5_000), events(&fleet[0], "clock"));
+    let (_, told) = until("it has looked", JUDGED, seen, |_| begun.elapsed() >= A_FEW_LOOKS);
+    assert_eq!(told.len(), 0, "{told:?}");
+
+    let seen = || (ask(5_000), notice(&fleet[0]));
+    until("it is warned", JUDGED, seen, |(_, told)| told.contains("s behind"));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use peerage_proto::id::NodeId;
 use peerage_proto::notice::{NoticeKind, State};
-use peerage_proto::skew::{ClockOff, Estimate, Level, Off, Skew};
+use peerage_proto::skew::{ClockOff, Estimate, Level, Off, Skew, may_have_waited};
 use peerage_proto::time::{HowLong, Now};
 use peerage_proto::wire::{ClockReading, StreamKind};
 use rand::RngExt;
@@ -25,7 +25,7 @@ use super::inbound::Lent;
 use super::tasks::Tasks;
 use super::vitals::VitalsHandle;
 use crate::host::clock::Clock;
-use crate::mesh::{self, Mesh, PeerStatus, Session, read_frame, write_answer};
+use crate::mesh::{self, Mesh, Session, read_frame, write_answer};
 use crate::notices::Notices;
 use crate::replica::ReplicaHandle;
 
@@ -121,6 +121,8 @@ pub(super) struct Timekeeper {
     clock: Clock,
     skew: Skew,
     era: u64,
+    /// The peers whose messages did not tell their clocks for sure. Bounded by the roster.
+    unsure: BTreeSet<NodeId>,
     listeners: Listeners,
     tasks: Tasks,
     measured: mpsc::Sender<Measurements>,
@@ -137,8 +139,8 @@ impl Timekeeper {
         tasks: Tasks,
     ) -> Self {
         let (measured, measurements) = mpsc::channel(MEASUREMENTS_MAX);
-        let (skew, era) = (Skew::default(), 0);
-        Self { mesh, members, clock, skew, era, listeners, tasks, measured, measurements }
+        let (skew, era, unsure) = (Skew::default(), 0, BTreeSet::new());
+        Self { mesh, members, clock, skew, era, unsure, listeners, tasks, measured, measurements }
     }
 
     /// Keeps time, and answers peers that ask for this node's clock, until the membership ends.
@@ -150,13 +152,18 @@ impl Timekeeper {
         let mut offset_ms = offset_ms(self.clock.now());
         let mut ask_at = Instant::now() + ASK_EVERY;
         for status in self.mesh.peers() {
-            self.learn(&status);
+            self.learn(status.peer, status.clock_ahead_ms);
         }
         loop {
             tokio::select! {
                 Some(Measurements { ahead_ms, era, is_round }) = self.measurements.recv() => {
                     if era == self.era {
-                        ahead_ms.into_iter().for_each(|(peer, ahead_ms)| self.take(peer, ahead_ms));
+                        for (peer, ahead_ms) in ahead_ms {
+                            match is_round {
+                                true => self.take(peer, ahead_ms),
+                                false => self.learn(peer, Some(ahead_ms)),
+                            }
+                        }
                         if is_round {
                             self.judge();
                         }
@@ -165,7 +172,7 @@ impl Timekeeper {
                 event = events.recv() => match event {
                     Ok(mesh::Event::Connected { peer, .. }) => {
                         let status = self.mesh.peer(peer);
-                        status.iter().for_each(|status| self.learn(status));
+                        status.iter().for_each(|status| self.learn(peer, status.clock_ahead_ms));
                     }
                     Ok(_) | Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return,
@@ -191,6 +198,10 @@ impl Timekeeper {
                         let asked = peers.sample(&mut rand::rng(), if was_set { ASKED_WHEN_SET } else { ASKED });
                         self.ask(asked.map(|status| status.peer).collect());
                     }
+                    if !self.unsure.is_empty() {
+                        let unsure = std::mem::take(&mut self.unsure);
+                        self.ask(unsure.into_iter().collect());
+                    }
                     // Measurements from questions of peers come in one by one, so they are judged
                     // once per tick.
                     self.judge();
@@ -199,12 +210,12 @@ impl Timekeeper {
         }
     }
 
-    /// Takes in the peer's clock as the hellos at the start of the connection told it. Where the
-    /// hellos had to wait and so tell nothing, the peer is asked instead.
-    fn learn(&mut self, status: &PeerStatus) {
-        match status.clock_ahead_ms {
-            Some(ahead_ms) => self.take(status.peer, ahead_ms),
-            None => self.ask(vec![status.peer]),
+    /// Takes in the peer's clock as its hello or its question told it. Where that message waited, or may
+    /// have waited, the peer is asked at the next look.
+    fn learn(&mut self, peer: NodeId, ahead_ms: Option<i64>) {
+        match ahead_ms.filter(|ahead_ms| !may_have_waited(*ahead_ms)) {
+            Some(ahead_ms) => self.take(peer, ahead_ms),
+            None => _ = self.unsure.insert(peer),
         }
     }
 
