@@ -4,9 +4,10 @@
 use std::fs;
 use std::sync::Mutex;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use peerage_tests::figures::quantile;
+use peerage_tests::patience::{SOON, eventually};
 use peerage_tests::process::{cpu_seconds, own_bytes, rss_bytes};
 use peerage_tests::table::Table;
 use peerage_tests::{Agent, Fleet};
@@ -21,6 +22,9 @@ const JOIN_TRIES: usize = 10;
 /// How many agents are asked per second while the bench waits for all: asking costs them time that
 /// they need for what is measured.
 const ASKED_PER_SECOND: u64 = 400;
+
+/// How many agents are killed.
+const KILLS: usize = 5;
 
 /// How long a fleet is left alone before it counts as idle.
 const SETTLE: Duration = Duration::from_secs(20);
@@ -123,18 +127,38 @@ fn written(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
     cell("one 256 B write, until all hold it", seconds(started.elapsed()));
 }
 
-/// Kills one agent, and waits until all others know.
+/// Kills agents one by one, and starts each again when all others know.
 fn killed(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
-    let started = Instant::now();
-    let mut victim = fleet.take(1);
-    victim.kill();
-    until_all(fleet, started, |agent| count(agent, "down") == 1);
-    cell("kill -9 of one, until all others say down", seconds(started.elapsed()));
-    victim.spawn();
-    let started = Instant::now();
-    fleet.push(victim);
-    until_all_see_all(fleet, started);
-    cell("it starts again, until all see all", seconds(started.elapsed()));
+    let (mut down, mut back) = (Vec::new(), Vec::new());
+    for _ in 0..KILLS {
+        let mut victim = fleet.take(1);
+        let (started, killed) = (Instant::now(), SystemTime::now());
+        victim.kill();
+        until_all(fleet, started, |agent| count(agent, "down") == 1);
+        // To ask all agents takes longer than what is measured, so their logs tell the time.
+        let said = fleet.iter().map(|agent| said_down(agent, victim.name())).max();
+        let took = said.and_then(|said| said.duration_since(killed).ok());
+        down.push(took.expect("the clock goes forward"));
+        victim.spawn();
+        let started = Instant::now();
+        fleet.push(victim);
+        until_all_see_all(fleet, started);
+        back.push(started.elapsed());
+    }
+    let [least, median, most] = [0.0, 0.5, 1.0].map(|share| seconds(quantile(&down, share)));
+    cell("kill -9 of one, until all others say down", format!("{median} ({least} to {most})"));
+    cell("it starts again, until all see all", seconds(quantile(&back, 0.5)));
+}
+
+/// When an agent last wrote into its log that the member with this name is down.
+fn said_down(agent: &Agent, name: &str) -> SystemTime {
+    let words = format!(" {name} down: ");
+    eventually(&format!("{} logs that {name} is down", agent.name()), SOON, || {
+        let log = agent.log();
+        let line = log.lines().rfind(|line| line.contains(&words));
+        let time = line.and_then(|line| humantime::parse_rfc3339(line.split(' ').next()?).ok());
+        time.ok_or(log)
+    })
 }
 
 /// Waits until every agent sees all alive. Returns when half of them did.
