@@ -30,11 +30,14 @@ pub const REFUSE_BELOW: Duration = Duration::from_secs(50);
 /// How long a measurement counts; each is renewed several times in that time.
 pub const MEASURED_FOR: Duration = Duration::from_secs(5 * 60);
 
-/// Whether a peer must be asked for its clock, where a message of that peer shows it so far ahead. A
-/// message that waited on a busy host makes its sender's clock look behind. Only a question with its answer
-/// bounds that error (RFC 5905, section 8).
+/// How long a message may wait on a busy host.
+const WAITS_MAX: Duration = Duration::from_secs(10);
+
+/// Whether a difference that one message shows may come from a delay, and not from the peer's clock. A message
+/// that waited makes its sender's clock look behind. Only a question with its answer bounds that error
+/// (RFC 5905, section 8).
 pub fn may_have_waited(ahead_ms: i64) -> bool {
-    ahead_ms < 0 && off(ahead_ms) >= WARN_BELOW
+    ahead_ms < 0 && (WARN_BELOW..WAITS_MAX).contains(&off(ahead_ms))
 }
 
 /// How this node's clock compares with the clocks of its peers.
@@ -196,6 +199,12 @@ mod tests {
     fn of_two_nobody_knows_who_is_wrong_so_both_are_warned_and_neither_refuses() {
         assert_eq!(level(&[120_000]), Level::Warned);
         assert_eq!(level(&[-120_000]), Level::Warned);
+    }
+
+    #[test]
+    fn a_delay_explains_only_a_clock_that_is_a_few_seconds_behind() {
+        let waited = [-60_000, -5_000, -100, 5_000].map(may_have_waited);
+        assert_eq!(waited, [false, true, false, false]);
     }
 
     #[test]

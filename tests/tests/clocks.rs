@@ -46,6 +46,19 @@ fn a_clock_that_is_seconds_off_is_told_everywhere_and_goes_on_writing() {
     assert_eq!(told.len(), 2, "warned once, and told once that it is over: {told:?}");
 }
 
+/// The hellos of the others look like messages that waited, so the node has to ask them.
+#[test]
+fn a_node_that_starts_with_a_clock_that_is_seconds_ahead_is_warned() {
+    let Some(library) = faketime::library() else { return skipped(MISSING) };
+    let mut fleet = fleet_of(2, &library);
+    fleet[1].kill();
+    fleet[1].set_clock("+3s");
+
+    fleet[1].restart();
+
+    until("it is warned", JUDGED, || notice(&fleet[1]), |told| told.contains("s ahead of"));
+}
+
 /// On a busy host, agents with one and the same clock warned that theirs was seconds ahead.
 #[test]
 fn a_question_that_waited_causes_no_warning_and_one_from_the_future_does() {
@@ -54,7 +67,7 @@ fn a_question_that_waited_causes_no_warning_and_one_from_the_future_does() {
     let ask = |ahead_ms| {
         let wall_ms = now().wall_ms.saturating_add_signed(ahead_ms);
         let (node, question) = (peer.others()[0], ClockReading { wall_ms }.encode());
-        // The agent closes the connection when it calls the peer down; the next question opens one.
+        // The agent closes the connection when it calls the peer down.
         let _ = peer.try_connect();
         peer.run(peer.mesh().ask(node, StreamKind::Clock, &question, LATER)).is_ok()
     };

@@ -198,24 +198,25 @@ impl Timekeeper {
                         let asked = peers.sample(&mut rand::rng(), if was_set { ASKED_WHEN_SET } else { ASKED });
                         self.ask(asked.map(|status| status.peer).collect());
                     }
-                    if !self.unsure.is_empty() {
-                        let unsure = std::mem::take(&mut self.unsure);
-                        self.ask(unsure.into_iter().collect());
-                    }
                     // Measurements from questions of peers come in one by one, so they are judged
-                    // once per tick.
-                    self.judge();
+                    // once per tick, or when the unsure peers have answered.
+                    match std::mem::take(&mut self.unsure) {
+                        unsure if unsure.is_empty() => self.judge(),
+                        unsure => self.ask(unsure.into_iter().collect()),
+                    }
                 }
             }
         }
     }
 
-    /// Takes in the peer's clock as its hello or its question told it. Where that message waited, or may
-    /// have waited, the peer is asked at the next look.
+    /// Takes in the peer's clock as its hello or its question told it. Where that message waited, the
+    /// peer is asked instead. Where it may have waited, the peer is asked within a second, so that many
+    /// questions of one peer cause only one.
     fn learn(&mut self, peer: NodeId, ahead_ms: Option<i64>) {
-        match ahead_ms.filter(|ahead_ms| !may_have_waited(*ahead_ms)) {
+        match ahead_ms {
+            Some(ahead_ms) if may_have_waited(ahead_ms) => _ = self.unsure.insert(peer),
             Some(ahead_ms) => self.take(peer, ahead_ms),
-            None => _ = self.unsure.insert(peer),
+            None => self.ask(vec![peer]),
         }
     }
 

@@ -63,7 +63,7 @@ impl Terms {
     }
 
     /// Whether `member` asks the other members before it admits a node by these terms. It asks right
-    /// before each admission, so such joiners are not let in together.
+    /// before each admission, so it lets nodes in by these terms one by one.
     pub fn needs_asking(&self, member: NodeId) -> bool {
         self.uses.is_some() || (self.strict && self.issuer != member)
     }
