@@ -136,9 +136,8 @@ fn killed(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
         victim.kill();
         until_all(fleet, started, |agent| count(agent, "down") == 1);
         // To ask all agents takes longer than what is measured, so their logs tell the time.
-        let said = fleet.iter().map(|agent| said_down(agent, victim.name())).max();
-        let took = said.and_then(|said| said.duration_since(killed).ok());
-        down.push(took.expect("the clock goes forward"));
+        let said = fleet.iter().map(|agent| said_down(agent, victim.name(), killed));
+        down.push(said.max().expect("another agent runs"));
         victim.spawn();
         let started = Instant::now();
         fleet.push(victim);
@@ -150,14 +149,14 @@ fn killed(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
     cell("it starts again, until all see all", seconds(quantile(&back, 0.5)));
 }
 
-/// When an agent last wrote into its log that the member with this name is down.
-fn said_down(agent: &Agent, name: &str) -> SystemTime {
+/// How long after its kill an agent wrote into its log that the member with this name is down.
+fn said_down(agent: &Agent, name: &str, killed: SystemTime) -> Duration {
     let words = format!(" {name} down: ");
     eventually(&format!("{} logs that {name} is down", agent.name()), SOON, || {
         let log = agent.log();
         let line = log.lines().rfind(|line| line.contains(&words));
         let time = line.and_then(|line| humantime::parse_rfc3339(line.split(' ').next()?).ok());
-        time.ok_or(log)
+        time.and_then(|time| time.duration_since(killed).ok()).ok_or(log)
     })
 }
 
