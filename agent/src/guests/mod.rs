@@ -130,6 +130,13 @@ impl Guests {
         seen
     }
 
+    /// Makes the next [`survey`](Self::survey) show what has happened on another node until now.
+    pub fn refresh(&self, node: NodeId) {
+        if let Some(survey) = self.following() {
+            survey.refresh(node);
+        }
+    }
+
     /// The inventories of all nodes that were looked at lately, and that of this node.
     pub fn known(&self) -> Vec<(NodeId, Arc<Inventory>)> {
         let mut known = self.following().map(|survey| survey.known()).unwrap_or_default();

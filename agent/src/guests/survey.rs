@@ -184,6 +184,16 @@ impl Survey {
         }
     }
 
+    /// Asks a followed node again at once. The next callers wait for its answer, as for a first one.
+    pub(super) fn refresh(self: &Arc<Self>, node: NodeId) {
+        self.change(node, |entry| {
+            if let Some((task, false)) = &mut entry.task {
+                *task = AbortOnDropHandle::new(tokio::spawn(self.clone().attend(node, false)));
+                entry.awaited = Some(Instant::now() + PATIENCE);
+            }
+        });
+    }
+
     /// Ends leases, and starts a task anew when its node goes away or comes back.
     pub(super) async fn run(self: &Arc<Self>) {
         let mut standings = self.membership.members.changing_standings();

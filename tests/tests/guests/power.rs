@@ -1,10 +1,12 @@
 //! Starting and stopping guests through another node, with rights, once.
 
 use std::thread;
+use std::time::Duration;
 
-use peerage_tests::dockerd::Dockerd;
+use peerage_tests::dockerd::{Dockerd, only};
 use peerage_tests::pages::ask_with_token;
 use peerage_tests::patience::{LATER, until};
+use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
 use crate::{guests, names, pair, run, shows};
@@ -58,6 +60,29 @@ fn each_action_is_done_from_another_node_and_its_steps_are_events() {
         "{steps:?}"
     );
     assert!(run(&fleet[0], "guest show pve-2/web").exits(0).stdout.contains("asks to kill it"));
+}
+
+/// A node pauses after each answer about the guests of another node. So a second engine changes shortly before
+/// each action, and the action ends in that pause.
+#[test]
+fn the_list_shows_an_action_as_soon_as_it_is_answered() {
+    let (docker, podman) = (Dockerd::with(&["web"]), Dockerd::with(&["db"]));
+    let engines = only(&[("docker", docker.socket()), ("podman", podman.socket())]);
+    let fleet =
+        Fleet::found_of(vec![Agent::named("pve-1"), Agent::named("pve-2").config(&engines)]);
+    shows(&fleet[0], "web", Value::is_object);
+    shows(&fleet[0], "db", Value::is_object);
+
+    for lead_ms in [10, 20, 30] {
+        for (action, state) in [("pause", "paused"), ("resume", "running")] {
+            podman.set("db", state);
+            thread::sleep(Duration::from_millis(lead_ms));
+            let order = json!({"action": action});
+            fleet[0].client().post("guests/pve-2/docker/web/power", &order).unwrap();
+
+            assert_eq!(guests(&fleet[0], "name:web")[0]["state"], state);
+        }
+    }
 }
 
 #[test]

@@ -130,7 +130,9 @@ impl Agent {
             }
             _ => error,
         });
-        there?.post(&format!("members/{node}/{deed}"), &body).await
+        let report = there?.post(&format!("members/{node}/{deed}"), &body).await?;
+        self.guests.refresh(node);
+        Ok(report)
     }
 
     /// Sets or takes the mark of a node, and touches no guest.

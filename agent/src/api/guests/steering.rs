@@ -42,7 +42,10 @@ impl Serve<PowerGuest> for Agent {
         match self.named(&request.node)? {
             Target::Here => self.guests.power.act(wish).await,
             Target::There(node) => {
-                self.power_on(caller, (node.id, &node.name), wish, request.timeout).await
+                let powered =
+                    self.power_on(caller, (node.id, &node.name), wish, request.timeout).await?;
+                self.guests.refresh(node.id);
+                Ok(powered)
             }
         }
     }
