@@ -130,7 +130,7 @@ impl Guests {
         seen
     }
 
-    /// Makes the next [`survey`](Self::survey) show what has happened on another node until now.
+    /// Asks another node again. The next [`survey`](Self::survey) waits up to a second for its answer.
     pub fn refresh(&self, node: NodeId) {
         if let Some(survey) = self.following() {
             survey.refresh(node);
