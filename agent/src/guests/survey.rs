@@ -187,9 +187,8 @@ impl Survey {
     /// Asks a followed node again at once. The next callers wait for its answer, as for a first one.
     pub(super) fn refresh(self: &Arc<Self>, node: NodeId) {
         self.change(node, |entry| {
-            if let Some((task, false)) = &mut entry.task {
-                *task = AbortOnDropHandle::new(tokio::spawn(self.clone().attend(node, false)));
-                entry.awaited = Some(Instant::now() + PATIENCE);
+            if matches!(entry.task, Some((_, false))) {
+                self.spawn(node, entry, false);
             }
         });
     }
@@ -243,11 +242,15 @@ impl Survey {
     }
 
     fn start(self: &Arc<Self>, node: NodeId, entry: &mut Entry, standing: Option<&Standing>) {
-        let (survey, is_away) = (self.clone(), is_away(standing));
         self.interrupt(entry, standing);
+        self.spawn(node, entry, is_away(standing));
+    }
+
+    /// Replaces the task of a node, and has callers wait for its first attempt.
+    fn spawn(self: &Arc<Self>, node: NodeId, entry: &mut Entry, is_away: bool) {
+        let task = tokio::spawn(self.clone().attend(node, is_away));
+        entry.task = Some((AbortOnDropHandle::new(task), is_away));
         entry.awaited = Some(Instant::now() + PATIENCE);
-        entry.task =
-            Some((AbortOnDropHandle::new(tokio::spawn(survey.attend(node, is_away))), is_away));
     }
 
     /// Notes that changes of a node do not arrive any more. They did until it was last heard.
