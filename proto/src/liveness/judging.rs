@@ -130,6 +130,9 @@ impl Liveness {
     /// Acts on the new state of a member, and tells of it.
     fn changed(&mut self, seat: Seat, from: State, why: Why) {
         let (node, to) = (self.table.id(seat), self.table.state(seat));
+        if (from, to) == (State::Unknown, State::Alive) && self.table.since(seat) <= self.started {
+            self.seeking.met = Some(self.now);
+        }
         self.table.date(seat, self.now);
         self.overlay.stands(seat, self.table.presence(seat));
         if !to.is_active() || matches!(from, State::Down | State::Left) {

@@ -67,6 +67,13 @@ impl News {
         let has_news = !self.queued.is_empty() || !self.again.is_empty();
         !has_news && self.feeds.is_empty() && self.untold.is_empty()
     }
+
+    /// Whether only first meetings wait to be told, and there is room for more of them.
+    fn can_wait(&self) -> bool {
+        let are_meetings = !self.is_pressing && self.again.is_empty();
+        let has_room = self.queued.len() < pace::TOLD_AT_ONCE;
+        are_meetings && has_room && self.feeds.is_empty() && self.untold.is_empty()
+    }
 }
 
 impl Liveness {
@@ -86,8 +93,9 @@ impl Liveness {
     /// The first news after a calm leave at once, those of a storm together.
     pub(super) fn keep_gossiping(&mut self) {
         if !self.news.is_empty() {
-            let deadline =
-                self.news.told.map_or(self.now, |told| self.now.max(told + pace::GOSSIP));
+            let gathers = self.overlay.kept().is_partial && self.news.can_wait();
+            let pause = if gathers { pace::GOSSIP_OF_MEETINGS } else { pace::GOSSIP };
+            let deadline = self.news.told.map_or(self.now, |told| self.now.max(told + pause));
             self.timers.set_by(deadline, Alarm::Gossip);
         }
     }

@@ -90,6 +90,10 @@ pub(super) const LOOKERS_MAX: usize = 200;
 /// News are passed on at once, and then this often.
 pub(super) const GOSSIP: Duration = Duration::from_millis(50);
 
+/// Among more members than a node keeps, the news that members were first met are passed on only this
+/// often. No verdict waits for them, and in a cold start they are most of the packets.
+pub(super) const GOSSIP_OF_MEETINGS: Duration = Duration::from_millis(200);
+
 /// To how many members news are passed on if they fit into one datagram, and if they do not.
 pub(super) const FANOUT_OF_FEW: usize = 8;
 pub(super) const FANOUT_OF_MANY: usize = 3;
@@ -134,6 +138,9 @@ pub(super) fn health_at_start(members: usize) -> u32 {
 
 const MEMBERS_PER_HEALTH: usize = 16;
 
+/// For how long at most a node keeps that assumption because members are still being met.
+pub(super) const ALL_STARTED: Duration = Duration::from_secs(60);
+
 /// Members not met yet are asked this often.
 pub(super) const SEEK_UNKNOWN: Duration = Duration::from_millis(100);
 
@@ -148,6 +155,7 @@ pub(super) const EARLY_KEPT: Duration = Duration::from_secs(10);
 
 /// For how long after its start a node watches only members that it keeps, while some members are not
 /// met. Its true neighbours may start in a moment, and each member in their place would cost a handshake.
+/// While other members are starting, this lasts longer: see [`ALL_STARTED`].
 pub(super) const STARTING: Duration = Duration::from_secs(10);
 
 /// Members that are away are asked this often, in turn, so that any partition heals by itself.

@@ -28,6 +28,8 @@ pub(super) struct Seeking {
     /// How often the whole table was asked for since the roster changed, and when that may be done
     /// again.
     tables: (u32, Duration),
+    /// When this node last met one of the members that the roster named at its start.
+    pub(super) met: Option<Duration>,
 }
 
 impl Seeking {
@@ -47,6 +49,14 @@ impl Liveness {
             self.timers.set_by(self.now, Alarm::Seek);
             self.timers.set_by(self.now + pace::unknown_patience(self.table.len()), Alarm::GiveUp);
         }
+    }
+
+    /// Whether the other members seem to be starting, too: some are not met yet, and one was met a
+    /// moment ago. Their hosts are busy then, so this node stays as patient as it was at its start.
+    pub(super) fn are_others_starting(&self) -> bool {
+        self.table.count(State::Unknown) > 0
+            && self.seeking.met.is_some_and(|met| self.now < met + pace::UNKNOWN_PATIENCE)
+            && self.now < self.started + pace::ALL_STARTED
     }
 
     /// This node was taken for down, so the members that it takes for down may be back, too.
@@ -114,7 +124,9 @@ impl Liveness {
     /// asks more rarely.
     fn seek_away(&mut self) {
         let alive = self.table.count(State::Alive);
-        let unmet = if alive == 0 { self.table.count(State::Unknown) } else { 0 };
+        // On a late host the first handshakes take seconds, and more dials would only delay them.
+        let has_waited = self.now >= self.started + pace::SEEK_AWAY * self.timers.multiplier();
+        let unmet = if alive == 0 && has_waited { self.table.count(State::Unknown) } else { 0 };
         let share = ((self.away() + unmet) * pace::SEEKERS) as f64 / (alive + 1) as f64;
         let count = ((share + self.rng.random::<f64>()) as usize).min(pace::SEEK_FANOUT);
         let last = self.seeking.last_away.and_then(|node| self.table.seat(&node));
@@ -167,7 +179,8 @@ impl Liveness {
         for seat in self.unknown().collect::<Vec<_>>() {
             let deadline = self.table.since(seat) + patience;
             if self.now < deadline {
-                self.timers.set_by(deadline, Alarm::GiveUp);
+                // The patience may be shorter after the next beat.
+                self.timers.set_by(deadline.min(self.now + pace::BEAT), Alarm::GiveUp);
             } else {
                 self.mark_unmet(seat, State::Down, Why::NeverHeard);
             }

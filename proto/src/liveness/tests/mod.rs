@@ -1,6 +1,7 @@
 //! What detectors promise under loss, death, stalls and partitions, by seed.
 
 mod network;
+mod starting;
 
 use std::collections::BTreeSet;
 

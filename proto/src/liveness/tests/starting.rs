@@ -1,0 +1,124 @@
+//! One detector among hundreds of members, which start one after the other.
+
+use super::*;
+
+const MEMBERS: u16 = 300;
+
+fn member(number: u16) -> NodeId {
+    let mut id = [0; 32];
+    id[..2].copy_from_slice(&number.to_be_bytes());
+    NodeId(id)
+}
+
+/// The detector of member 0, and what it has sent when and to whom. Nobody answers it.
+struct Starter {
+    core: Liveness,
+    now: Now,
+    sent: Vec<(Duration, NodeId, Message)>,
+}
+
+impl Starter {
+    fn new() -> Self {
+        let core = Liveness::new(member(0), 1, KEPT_MAX, StdRng::seed_from_u64(1));
+        let mut it = Self { core, now: Now { mono: Duration::ZERO, wall_ms: 0 }, sent: Vec::new() };
+        it.roster(MEMBERS);
+        it
+    }
+
+    fn roster(&mut self, members: u16) {
+        let outputs = self.core.members(self.now, (0..members).map(member).collect());
+        self.take(outputs);
+    }
+
+    fn take(&mut self, outputs: Outputs) {
+        let parse = |(to, bytes): (_, Vec<u8>)| Some((to, Datagram::parse(&bytes).ok()?.message));
+        let sent = outputs.send.into_iter().filter_map(parse);
+        self.sent.extend(sent.map(|(to, message)| (self.now.mono, to, message)));
+    }
+
+    fn run(&mut self, time: Duration) {
+        let end = self.now.mono + time;
+        while let Some(due) = self.core.next_deadline().filter(|due| *due <= end) {
+            self.now.mono = self.now.mono.max(due);
+            let outputs = self.core.expired(self.now);
+            self.take(outputs);
+        }
+        self.now.mono = end;
+    }
+
+    /// A member speaks, in its start with this number.
+    fn hear(&mut self, number: u16, boot: u64) {
+        let src = Life { node: member(number), boot, renewal: 0 };
+        let (dst, message) = (self.core.life, Message::Feed);
+        let bytes = Datagram { src, incarnation: 0, dst, message, claims: Vec::new() }.encode();
+        let outputs = self.core.heard(self.now, src.node, &bytes).expect("it is a member");
+        self.take(outputs);
+    }
+
+    /// These members start, with a pause after each.
+    fn meet(&mut self, numbers: impl Iterator<Item = u16>, pause: Duration) {
+        for number in numbers {
+            self.hear(number, 1);
+            self.run(pause);
+        }
+    }
+
+    fn given_up(&self) -> usize {
+        self.core.standings().filter(|(_, standing)| standing.why == Why::NeverHeard).count()
+    }
+
+    fn rounds_of_news(&self) -> BTreeSet<Duration> {
+        let news = self.sent.iter().filter(|(.., message)| *message == Message::Gossip);
+        news.map(|(at, ..)| *at).collect()
+    }
+}
+
+#[test]
+fn a_node_stays_patient_while_others_start_and_no_longer() {
+    let mut node = Starter::new();
+    node.meet(1..=20, SECOND);
+    assert_eq!((node.core.local_health_multiplier(), node.given_up()), (9, 0));
+    node.run(9 * SECOND);
+    assert_eq!((node.core.local_health_multiplier(), node.given_up()), (1, 279));
+}
+
+#[test]
+fn members_that_start_for_minutes_do_not_keep_a_node_patient() {
+    let mut node = Starter::new();
+    node.meet(1..=70, SECOND);
+    assert_eq!((node.core.local_health_multiplier(), node.given_up()), (1, 229));
+}
+
+#[test]
+fn a_node_that_has_met_all_recovers_also_while_others_join() {
+    let mut node = Starter::new();
+    node.meet(1..MEMBERS, Duration::ZERO);
+    node.run(4 * SECOND);
+    for number in MEMBERS..MEMBERS + 3 {
+        node.roster(number + 2);
+        node.meet(number..=number, SECOND);
+    }
+    assert_eq!(node.core.local_health_multiplier(), 1);
+}
+
+#[test]
+fn a_late_node_waits_for_its_kept_members_before_it_goes_through_the_roster() {
+    let mut node = Starter::new();
+    let others = |node: &Starter| node.sent.iter().any(|(_, to, _)| !node.core.kept().has(to));
+    node.run(3 * SECOND);
+    assert!(!others(&node));
+    node.run(3 * SECOND);
+    assert!(others(&node));
+}
+
+#[test]
+fn first_meetings_are_told_together_and_other_news_do_not_wait_for_them() {
+    let mut node = Starter::new();
+    node.meet(1..=41, 50 * MS);
+    assert_eq!(node.rounds_of_news().len(), 11);
+    node.sent.clear();
+    node.meet(42..=42, 10 * MS);
+    node.hear(2, 2);
+    node.run(MS);
+    assert_eq!(node.rounds_of_news().len(), 1, "a restart is told at once");
+}
