@@ -11,7 +11,9 @@
 //!   whatever others gossip, and every datagram names the peer that it came from as its sender.
 //! - Each member is watched by two others, whatever the number of members. Each of the two comes
 //!   to a verdict by itself. Only in its first 10 s may a node leave a side unwatched, while its
-//!   neighbour on that side is not met; or in its first minute, while others are starting.
+//!   neighbour on that side is not met.
+//! - Among hundreds of members, a node judges up to nine times slower while the others are starting,
+//!   for its first minute at most.
 //! - A member that the roster names is sought until it is met, and a member that is away is sought
 //!   for ever, at a bounded rate: any partition heals by itself (`seeking`).
 //! - A node that was declared down wrongly, or whose disk and boot number were rolled back, comes

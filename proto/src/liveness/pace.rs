@@ -87,7 +87,7 @@ pub(super) const LOOKERS_APART: Duration = Duration::from_millis(50);
 /// From so many members on, that time does not grow any more.
 pub(super) const LOOKERS_MAX: usize = 200;
 
-/// News are passed on at once, and then this often.
+/// News are passed on at once, and then this often; but see [`GOSSIP_OF_MEETINGS`].
 pub(super) const GOSSIP: Duration = Duration::from_millis(50);
 
 /// Among more members than a node keeps, the news that members were first met are passed on only this
@@ -155,7 +155,6 @@ pub(super) const EARLY_KEPT: Duration = Duration::from_secs(10);
 
 /// For how long after its start a node watches only members that it keeps, while some members are not
 /// met. Its true neighbours may start in a moment, and each member in their place would cost a handshake.
-/// While other members are starting, this lasts longer: see [`ALL_STARTED`].
 pub(super) const STARTING: Duration = Duration::from_secs(10);
 
 /// Members that are away are asked this often, in turn, so that any partition heals by itself.

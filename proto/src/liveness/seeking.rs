@@ -1,7 +1,7 @@
 //! Seeking: members that are away are asked for ever, at a bounded rate, so that any partition heals.
 //!
 //! Of the members that were not met yet, a node asks only those that it keeps, and hears of the rest
-//! from them. A node that reaches no member at all goes through the whole roster.
+//! from them. A node that reaches no member at all for some seconds goes through the whole roster.
 
 use std::time::Duration;
 
@@ -68,6 +68,10 @@ impl Liveness {
         if self.table.count(State::Unknown) > 0 {
             let wait = pace::SEEK_UNKNOWN * self.timers.multiplier();
             self.timers.set_by(self.now + wait, Alarm::Seek);
+            // The next table is asked for in time, also where the turns are far apart.
+            if self.seeking.tables.1 > self.now {
+                self.timers.set_by(self.seeking.tables.1, Alarm::Seek);
+            }
         } else if self.away() > 0 {
             self.timers.set_by(self.seeking.away_due.max(self.now), Alarm::Seek);
         }

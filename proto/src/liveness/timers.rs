@@ -119,12 +119,10 @@ impl Timers {
     pub(super) fn due(&mut self, now: Duration) -> Option<Alarm> {
         let (_, alarm) = *self.queue.first().filter(|(deadline, _)| *deadline <= now)?;
         self.cancel(alarm);
+        if alarm == Alarm::Beat {
+            self.health = self.health.saturating_sub(1);
+        }
         Some(alarm)
-    }
-
-    /// Takes this host for one step less late. It is called at a beat.
-    pub(super) fn recover(&mut self) {
-        self.health = self.health.saturating_sub(1);
     }
 
     /// How many alarms are set.
@@ -234,7 +232,10 @@ mod tests {
             assert!(timers.due((n * 1_000 + 500) * MS).is_some());
         }
         assert_eq!(timers.multiplier(), 1 + HEALTH_WORST);
-        (0..HEALTH_WORST).for_each(|_| timers.recover());
+        for n in 0..10 {
+            timers.set(n * MS, Alarm::Beat);
+            timers.due(n * MS);
+        }
         assert_eq!(timers.multiplier(), 1);
     }
 }

@@ -87,7 +87,6 @@ impl Liveness {
     fn watched(&self, side: Side) -> Option<NodeId> {
         let is_starting =
             self.now < self.started + pace::STARTING && self.table.count(State::Unknown) > 0;
-        let is_starting = is_starting || self.are_others_starting();
         self.overlay.watched(side).filter(|node| !is_starting || self.overlay.kept().has(node))
     }
 
@@ -120,8 +119,8 @@ impl Liveness {
 
     /// Sends the beat, and now and then one more to another kept member.
     pub(super) fn beat(&mut self) {
-        if !self.are_others_starting() {
-            self.timers.recover();
+        if self.are_others_starting() {
+            self.timers.presume_late(pace::health_at_start(self.table.len()));
         }
         if self.table.len() > 1 {
             self.timers.set(self.now + pace::BEAT, Alarm::Beat);

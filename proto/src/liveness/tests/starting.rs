@@ -1,6 +1,7 @@
 //! One detector among hundreds of members, which start one after the other.
 
 use super::*;
+use crate::liveness::codec::Wanted;
 
 const MEMBERS: u16 = 300;
 
@@ -80,6 +81,15 @@ fn a_node_stays_patient_while_others_start_and_no_longer() {
     assert_eq!((node.core.local_health_multiplier(), node.given_up()), (9, 0));
     node.run(9 * SECOND);
     assert_eq!((node.core.local_health_multiplier(), node.given_up()), (1, 279));
+}
+
+#[test]
+fn a_patient_node_asks_for_the_table_as_often_as_any() {
+    let mut node = Starter::new();
+    node.meet(1..=8, SECOND);
+    let asked = node.sent.iter().filter(|(.., it)| *it == Message::Announce(Wanted::All));
+    let times: Vec<Duration> = asked.map(|(at, ..)| *at).collect();
+    assert_eq!([times[1] - times[0], times[2] - times[1]], [2 * SECOND, 4 * SECOND]);
 }
 
 #[test]
