@@ -85,8 +85,8 @@ pub(super) struct Pool {
     dials: Semaphore,
     pub(super) rescues: Semaphore,
     pub(super) betterments: Semaphore,
-    /// Wakes the dials of nodes that another member has heard.
-    pub(super) heard: Notify,
+    /// Wakes the dials that wait for a reason to try detours.
+    pub(super) detours_due: Notify,
     table: RwLock<Table>,
 }
 
@@ -162,7 +162,7 @@ impl Pool {
             dials: Semaphore::new(DIALS_MAX),
             rescues: Semaphore::new(RESCUES_MAX),
             betterments: Semaphore::new(BETTERMENTS_MAX),
-            heard: Notify::new(),
+            detours_due: Notify::new(),
             table: RwLock::default(),
         }
     }
@@ -230,6 +230,17 @@ impl Pool {
         }
     }
 
+    /// As [`Self::seek`], for a node to which a peer wants packets carried. Only a direct connection can
+    /// carry them, so this dial tries no detours. Each detour would make one more member dial, until all
+    /// members dial a node that is dead.
+    pub(super) fn seek_to_carry(self: &Arc<Self>, id: NodeId) {
+        let mut table = self.write();
+        let is_new = !table.peers.contains_key(&id) && !table.dials.contains_key(&id);
+        if is_new && let Ok(dial) = self.dial_in(&mut table, id, false) {
+            dial.is_to_carry = true;
+        }
+    }
+
     /// The dial of a node that is not connected, begun here if there is none.
     pub(super) fn dial_in<'t>(
         self: &Arc<Self>,
@@ -255,7 +266,11 @@ impl Pool {
             let mark = table.dials.entry(id).or_default().mark.clone();
             self.spawn_dial(id, mark);
         }
-        Ok(table.dials.entry(id).or_default())
+        let dial = table.dials.entry(id).or_default();
+        if std::mem::take(&mut dial.is_to_carry) {
+            self.detours_due.notify_waiters();
+        }
+        Ok(dial)
     }
 
     fn spawn_dial(self: &Arc<Self>, id: NodeId, mark: Arc<()>) {
@@ -307,7 +322,7 @@ impl Pool {
         let failed = Notify::new();
         let around = async {
             let heard = async {
-                self.heard_elsewhere(id).await;
+                self.until(|| self.is_heard_elsewhere(id)).await;
                 sleep(self.detours_after()).await;
             };
             tokio::select! {
@@ -315,6 +330,7 @@ impl Pool {
                 () = self.in_time(self.detours_unheard(id)) => {}
                 () = failed.notified() => {}
             }
+            self.until(|| !self.dials_to_carry(id)).await;
             self.dialler.race_over(id, ALPN_MEMBER, &self.detours_to(id, None), DIAL).await
         };
         let (mut direct, mut around) = (pin!(direct), pin!(around));
@@ -342,11 +358,11 @@ impl Pool {
         if failed { self.detours_after() } else { DETOURS_AFTER }
     }
 
-    /// Returns once another member is known to hear the node.
-    async fn heard_elsewhere(&self, id: NodeId) {
+    /// Returns once a reason to try detours holds.
+    async fn until(&self, holds: impl Fn() -> bool) {
         loop {
-            let next = self.heard.notified();
-            if self.is_heard_elsewhere(id) {
+            let next = self.detours_due.notified();
+            if holds() {
                 return;
             }
             next.await;
@@ -364,7 +380,11 @@ impl Pool {
     }
 
     fn may_go_round(&self, id: NodeId) -> bool {
-        !self.is_late() || self.is_heard_elsewhere(id)
+        (!self.is_late() || self.is_heard_elsewhere(id)) && !self.dials_to_carry(id)
+    }
+
+    fn dials_to_carry(&self, id: NodeId) -> bool {
+        self.read().dials.get(&id).is_some_and(|dial| dial.is_to_carry)
     }
 
     fn is_late(&self) -> bool {

@@ -93,7 +93,7 @@ fn carry(pool: &Arc<Pool>, from: NodeId, to: NodeId, packet: &[u8]) {
     // The target is dialled, so that there may be a connection the next time. If this node cannot
     // reach it either, that costs one dial, and then the backoff.
     if pool.addresses.of(to).is_known() {
-        pool.seek(to);
+        pool.seek_to_carry(to);
     }
 }
 

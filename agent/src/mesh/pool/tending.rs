@@ -62,7 +62,7 @@ impl Pool {
             None => self.seek(id),
         }
         self.write().routes.heard_through(id, through);
-        self.heard.notify_waiters();
+        self.detours_due.notify_waiters();
     }
 
     /// The member in between cannot carry packets to the peer. A connection that leads through this

@@ -33,6 +33,8 @@ pub(in crate::mesh) struct Dial {
     /// Tells this dial from a later one of the same node.
     pub(in crate::mesh) mark: Arc<()>,
     pub(in crate::mesh) waiters: Vec<Waiter>,
+    /// Whether this node dials only to carry packets of other nodes.
+    pub(in crate::mesh) is_to_carry: bool,
     short: VecDeque<Outgoing>,
     frames: Vec<Bytes>,
     frames_bytes: usize,

@@ -131,6 +131,33 @@ async fn one_that_does_not_reach_the_other_says_so_and_the_next_is_asked() {
     assert_eq!(useless.mesh.totals().carried, 0);
 }
 
+/// Each member that was asked to carry asked three more. All of 300 dialled a dead node, without end.
+#[tokio::test]
+async fn a_member_that_is_asked_to_carry_tries_detours_only_when_it_needs_the_node_itself() {
+    let world = World::default();
+    let (a, b, c, d) = (world.member(1), world.member(2), world.member(3), world.member(4));
+    meet(&c, &[&a, &d]).await;
+    meet(&d, &[&b]).await;
+    world.cuts.cut_between(c.address(), b.address());
+    let ask_to_carry = async || {
+        let dials = c.mesh.totals().dials;
+        let carry = peerage_proto::wire::Detour::Carry { to: b.id, packet: b"for b" };
+        until("c dials b", || {
+            a.mesh.pool.peer(c.id).unwrap().send_detour(carry.encode());
+            c.mesh.totals().dials > dials
+        })
+        .await;
+    };
+
+    ask_to_carry().await;
+    until("c gives up", || c.mesh.totals().dials_failed == 1).await;
+    assert_eq!(d.mesh.totals().carried, 0);
+
+    ask_to_carry().await;
+    soon(c.mesh.connect(b.id)).await.unwrap();
+    assert_eq!((path(&c, &b), c.mesh.totals().dials_failed), (Some(Path::Through(d.id)), 1));
+}
+
 #[tokio::test]
 async fn nothing_is_carried_over_two_hops_or_for_those_who_are_no_members() {
     let world = World::default();
