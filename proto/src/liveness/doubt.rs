@@ -31,9 +31,20 @@ impl Liveness {
             if evidence == Evidence::Unreachable {
                 self.overlay.unreached(node);
             }
-            self.doubt(node, evidence);
+            if evidence != Evidence::Refused || self.heeds_refusal(node) {
+                self.doubt(node, evidence);
+                self.review_early_verdict(node);
+            }
         }
         self.settle()
+    }
+
+    /// Whether a refused port makes this node doubt the member. A helper that passes a question on is
+    /// refused, too. If it asked helpers of its own, all nodes would dial the dead member.
+    fn heeds_refusal(&self, node: NodeId) -> bool {
+        let kept = self.overlay.kept();
+        let is_asked = self.notes.get(&node).is_some_and(|note| note.tried.is_some());
+        !kept.is_partial || kept.has(&node) || self.watches(node) || is_asked
     }
 
     pub(super) fn doubt(&mut self, node: NodeId, evidence: Evidence) {
@@ -178,8 +189,31 @@ impl Liveness {
         self.expect_verdict(node);
     }
 
-    /// Another member says too early that a suspect is down. This node checks that itself: at once,
-    /// or a moment later if it checks many members already.
+    /// The peer `from` says too early that a suspect is down. To check a member that is not kept takes
+    /// a handshake, so this node first waits whether a second peer says the same.
+    pub(super) fn hear_early_verdict(&mut self, from: NodeId, node: NodeId) {
+        let is_partial = self.overlay.kept().is_partial;
+        self.note(node).condemned_by = is_partial.then_some(from);
+        if is_partial && !self.overlay.kept().has(&node) {
+            let deadline = self.now + pace::SECOND_VERDICT;
+            self.timers.set_by(deadline, Alarm::About(node, Step::CheckVerdict));
+        } else {
+            self.check_verdict(node);
+        }
+    }
+
+    /// There is evidence now: a verdict that came too early may count.
+    fn review_early_verdict(&mut self, node: NodeId) {
+        let by = self.notes.get(&node).and_then(|note| note.condemned_by);
+        let (Some(by), Some(seat)) = (by, self.table.seat(&node)) else { return };
+        let verdict = self.table.claim(seat).map(|claim| claim.but(State::Down));
+        if let Some(verdict) = verdict.filter(|it| self.had_time_to_object(by, seat, it)) {
+            self.apply(verdict, Cause::Told(by));
+        }
+    }
+
+    /// Checks a verdict that came too early: at once, or a moment later if this node checks many members
+    /// already.
     pub(super) fn check_verdict(&mut self, node: NodeId) {
         if self.timers.accusations() < pace::CHECKS_MAX {
             self.doubt(node, Evidence::Unreachable);

@@ -167,7 +167,7 @@ impl Liveness {
     ///
     /// That a member is down counts only once it has been suspect about as long as silence takes to
     /// condemn: whoever finds it says that first, and the member has the time to object. If the
-    /// verdict comes earlier, this node looks into it itself. So nobody puts out a member that
+    /// verdict comes earlier, this node looks into it itself. So no member alone puts out a member that
     /// answers.
     fn hear_claim(&mut self, from: NodeId, claim: Claim, is_old: bool) {
         let (node, cause) = (claim.life.node, Cause::Told(from));
@@ -187,12 +187,12 @@ impl Liveness {
             if is_active {
                 self.challenge(claim.life);
             }
-        } else if !is_active || self.had_time_to_object(seat, &claim) {
+        } else if !is_active || self.had_time_to_object(from, seat, &claim) {
             self.apply(claim, cause);
         } else {
             self.apply(claim.but(State::Suspect), cause);
             if self.table.claim(seat) == Some(claim.but(State::Suspect)) {
-                self.check_verdict(node);
+                self.hear_early_verdict(from, node);
             }
         }
     }
@@ -221,12 +221,16 @@ impl Liveness {
         }
     }
 
-    /// Whether a member was suspected long enough ago to have answered this verdict. Where its port
-    /// refuses this node, too, and no answer comes through others, that time is short.
-    fn had_time_to_object(&self, seat: Seat, verdict: &Claim) -> bool {
-        let objection = match self.notes.get(&verdict.life.node).and_then(|note| note.doubt) {
-            Some(Evidence::Refused) => pace::OBJECTION,
-            _ => pace::suspicion(self.table.len()) - pace::NEWS_APART,
+    /// Whether a member was suspected long enough ago to have answered this verdict of the peer `from`.
+    /// That time is short where its port refuses this node, too, and no answer comes through others. It
+    /// is also short for the second peer's verdict, where a node does not keep all members.
+    pub(super) fn had_time_to_object(&self, from: NodeId, seat: Seat, verdict: &Claim) -> bool {
+        let note = self.notes.get(&verdict.life.node);
+        let is_refused = note.is_some_and(|note| note.doubt == Some(Evidence::Refused));
+        let is_second = note.and_then(|note| note.condemned_by).is_some_and(|other| other != from);
+        let objection = match is_refused || is_second {
+            true => pace::OBJECTION,
+            false => pace::suspicion(self.table.len()) - pace::NEWS_APART,
         };
         self.table.claim(seat) == Some(verdict.but(State::Suspect))
             && self.now >= self.table.since(seat) + objection

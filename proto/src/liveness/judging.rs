@@ -36,7 +36,9 @@ impl Liveness {
         }
         if from == State::Suspect {
             // That suspicion has ended, also where a new one follows it.
-            self.timers.cancel_all(node, &[Step::Insist, Step::Verdict, Step::LookInto]);
+            let steps = [Step::Insist, Step::Verdict, Step::CheckVerdict, Step::LookInto];
+            self.timers.cancel_all(node, &steps);
+            self.note(node).condemned_by = None;
             if claim.state == State::Suspect {
                 self.table.date(seat, self.now);
                 self.drop_doubt(node);

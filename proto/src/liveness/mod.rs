@@ -223,6 +223,7 @@ impl Liveness {
                 Alarm::About(node, Step::Accuse) => self.accuse(node),
                 Alarm::About(node, Step::Insist) => self.insist(node),
                 Alarm::About(node, Step::Verdict) => self.condemn(node),
+                Alarm::About(node, Step::CheckVerdict) => self.check_verdict(node),
                 Alarm::About(node, Step::LookInto) => self.look_into(node),
             }
         }

@@ -53,6 +53,10 @@ pub(super) const INSIST: Duration = Duration::from_millis(50);
 /// it was suspected here: this node asked it in that time, directly and through others.
 pub(super) const OBJECTION: Duration = Duration::from_millis(70);
 
+/// How long a node waits for a second peer to call a member down, before it dials that member: two
+/// rounds of news.
+pub(super) const SECOND_VERDICT: Duration = Duration::from_millis(100);
+
 /// How much later than the verdict on a member the suspicion may reach a node: both spread in a few
 /// rounds of news.
 pub(super) const NEWS_APART: Duration = Duration::from_millis(300);

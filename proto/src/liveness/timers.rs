@@ -47,17 +47,20 @@ pub(super) enum Step {
     Insist,
     /// Declare a suspect down.
     Verdict,
+    /// Ask a suspect that only one peer calls down.
+    CheckVerdict,
     /// Ask a member that others suspect, since they did not come to a verdict.
     LookInto,
 }
 
 impl Step {
-    pub(super) const ALL: [Self; 6] = [
+    pub(super) const ALL: [Self; 7] = [
         Self::AskWatched,
         Self::AskDoubted,
         Self::Accuse,
         Self::Insist,
         Self::Verdict,
+        Self::CheckVerdict,
         Self::LookInto,
     ];
 }

@@ -2,6 +2,7 @@
 
 mod network;
 mod starting;
+mod verdicts;
 
 use std::collections::BTreeSet;
 

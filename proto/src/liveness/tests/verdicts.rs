@@ -1,0 +1,79 @@
+//! What a death costs a node that does not keep the dead member.
+
+use super::*;
+
+/// A network in which node 0 keeps four members, and a member that is none of them.
+fn sparse() -> (Network, usize) {
+    let mut net = Network::keeping(32, 32, KEPT_MIN);
+    net.run(11 * SECOND);
+    let kept = net.core(0).kept().clone();
+    (net, (5..30).find(|node| !kept.has(&id(*node))).expect("it keeps four"))
+}
+
+/// After this time, a peer tells node 0 how a member stands. Nothing that node 0 sends arrives.
+fn tell(net: &mut Network, after: Duration, from: usize, about: usize, state: State) {
+    net.broken = (1..32).map(|to| (0, to)).collect();
+    net.run(after);
+    let claim = net.core(about).own_claim().but(state);
+    let (now, news) = (net.now(), net.gossip(from, 0, claim));
+    let outputs = net.core(0).heard(now, id(from), &news).expect("it is heard");
+    net.take(0, outputs);
+}
+
+/// Each helper asked three helpers of its own, so that all of 300 nodes dialled a dead member.
+#[test]
+fn only_a_node_that_keeps_a_member_asks_helpers_when_its_port_refuses() {
+    let (mut net, other) = sparse();
+    let (now, core) = (net.now(), net.core(0));
+    assert_eq!(core.evidence(now, id(other), Evidence::Refused).send, []);
+    let kept = core.kept().members.iter().copied().find(|node| !core.watches(*node));
+    let asked = core.evidence(now, kept.expect("it watches two"), Evidence::Refused).send;
+    assert_eq!(asked.len(), 1 + pace::HELPERS);
+}
+
+#[test]
+fn a_node_believes_the_verdicts_of_two_peers_and_does_not_dial() {
+    let (mut net, victim) = sparse();
+    tell(&mut net, Duration::ZERO, 1, victim, State::Down);
+    tell(&mut net, pace::OBJECTION, 2, victim, State::Down);
+    assert_eq!(net.standing(0, victim).state, State::Down);
+    assert!(!net.pairs.contains(&(0, victim)));
+}
+
+#[test]
+fn two_verdicts_leave_the_member_the_time_to_object() {
+    let (mut net, victim) = sparse();
+    tell(&mut net, Duration::ZERO, 1, victim, State::Down);
+    tell(&mut net, pace::OBJECTION - MS, 2, victim, State::Down);
+    assert_eq!(net.standing(0, victim).state, State::Suspect);
+}
+
+#[test]
+fn a_node_checks_the_verdict_of_one_peer_itself() {
+    let (mut net, victim) = sparse();
+    tell(&mut net, Duration::ZERO, 1, victim, State::Down);
+    tell(&mut net, pace::OBJECTION, 1, victim, State::Down);
+    assert_eq!(net.standing(0, victim).state, State::Suspect);
+    net.kill(victim);
+    (net.refusing, net.broken) =
+        (true, (1..32).filter(|to| *to != victim).map(|to| (0, to)).collect());
+    net.until(60 * MS, |net| net.standing(0, victim).state == State::Down).expect("it is refused");
+}
+
+#[test]
+fn a_verdict_counts_no_more_once_the_member_has_objected() {
+    let (mut net, victim) = sparse();
+    tell(&mut net, Duration::ZERO, 1, victim, State::Down);
+    net.core(victim).incarnation += 1;
+    tell(&mut net, MS, 3, victim, State::Suspect);
+    tell(&mut net, pace::OBJECTION, 2, victim, State::Down);
+    assert_eq!(net.standing(0, victim).state, State::Suspect);
+}
+
+#[test]
+fn a_node_that_keeps_all_members_checks_also_the_verdicts_of_two_peers() {
+    let mut net = Network::settled(33, 32);
+    tell(&mut net, Duration::ZERO, 1, 9, State::Down);
+    tell(&mut net, pace::OBJECTION, 2, 9, State::Down);
+    assert_eq!(net.standing(0, 9).state, State::Suspect);
+}
