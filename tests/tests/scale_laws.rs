@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use peerage_tests::sim::crowd::Crowd;
-use peerage_tests::sim::spread::spread;
+use peerage_tests::sim::spread::{Loss, spread};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -50,6 +50,21 @@ fn a_death_among_150_is_known_to_all_within_seconds() {
     assert_eq!(crowd.false_downs(), 0);
 }
 
+/// Every node once dialled the dead agent, and so all connected with it when it came back.
+#[test]
+fn a_killed_agent_among_300_is_known_to_all_and_tried_by_few() {
+    let mut crowd = Crowd::new(300, 0.01, 5);
+    crowd.until_all_see(299, MINUTE).expect("all see all");
+    for dead in 1..=5 {
+        crowd.pass(Duration::from_secs(10));
+        crowd.kill_agent(dead);
+        crowd.until_all_see(299 - dead, Duration::from_secs(1)).expect("all know");
+        // The 16 that keep it, and six helpers of each.
+        assert!(crowd.refused() <= 16 * 7, "{}", crowd.refused());
+    }
+    assert_eq!(crowd.false_downs(), 0);
+}
+
 #[test]
 fn three_tenths_of_300_die_at_once_and_the_rest_know_it_and_each_other() {
     for seed in 0..3 {
@@ -91,9 +106,20 @@ fn a_quarter_of_all_datagrams_lost_condemns_none_of_100() {
 #[test]
 fn a_push_reaches_nearly_all_of_300_with_loss_and_comparing_reaches_the_rest() {
     for seed in 0..5 {
-        let spread = spread(300, 0.05, seed);
+        let spread = spread(300, Loss::Frames(0.05), seed);
         assert!(spread.pushed_to >= 295, "{spread:?}");
         assert!(spread.frames <= 300 * 5, "{spread:?}");
         assert!(spread.all_within < Duration::from_secs(20), "{spread:?}");
+    }
+}
+
+#[test]
+fn a_push_reaches_all_of_300_within_a_second_where_a_tenth_of_the_packets_is_lost() {
+    for seed in 0..5 {
+        let spread = spread(300, Loss::Packets(0.1), seed);
+        assert!(
+            spread.pushed_to == 300 && spread.all_within < Duration::from_secs(1),
+            "{spread:?}"
+        );
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peerage_proto::id::NodeId;
-use peerage_proto::liveness::{Liveness, LivenessEvent, Outputs, State};
+use peerage_proto::liveness::{Evidence, Liveness, LivenessEvent, Outputs, State};
 use peerage_proto::overlay::{KEPT_MAX, Ring};
 use peerage_proto::time::Now;
 use rand::rngs::StdRng;
@@ -40,12 +40,19 @@ enum Event {
         to: usize,
         from: usize,
     },
+    /// A host says that nothing listens on the port.
+    Refusal {
+        to: usize,
+        from: usize,
+    },
 }
 
 struct Node {
     id: NodeId,
     core: Liveness,
     up: bool,
+    /// Whether its agent is dead and its host lives.
+    refuses: bool,
     /// For when its next alarm is queued.
     alarm: Option<Duration>,
     /// How many others it believes to be alive.
@@ -78,6 +85,10 @@ pub struct Crowd {
     sent: Sent,
     /// How often a node that was up was called down.
     false_downs: u64,
+    /// When the number of members that a node takes for alive changed last.
+    changed: Duration,
+    /// The nodes that the host of the agent killed last has refused.
+    refused: BTreeSet<usize>,
 }
 
 impl Crowd {
@@ -90,6 +101,7 @@ impl Crowd {
             id: *id,
             core: Liveness::new(*id, 1, KEPT_MAX, StdRng::seed_from_u64(rng.random())),
             up: false,
+            refuses: false,
             alarm: None,
             alive: 0,
             connected: BTreeSet::new(),
@@ -104,6 +116,8 @@ impl Crowd {
             loss,
             sent: Sent::default(),
             false_downs: 0,
+            changed: Duration::ZERO,
+            refused: BTreeSet::new(),
             rng: StdRng::seed_from_u64(rng.random()),
             nodes,
         };
@@ -153,7 +167,7 @@ impl Crowd {
                 self.step();
             }
         }
-        Some(self.now - started)
+        Some(self.changed.saturating_sub(started))
     }
 
     /// How many members the node keeps that keeps most.
@@ -169,6 +183,18 @@ impl Crowd {
     /// Kills a node, which says no goodbye.
     pub fn kill(&mut self, at: usize) {
         self.nodes[at].up = false;
+    }
+
+    /// Kills the agent of a node. Its host refuses what is sent to it.
+    pub fn kill_agent(&mut self, at: usize) {
+        self.kill(at);
+        self.nodes.iter_mut().enumerate().for_each(|(other, node)| node.refuses = other == at);
+        self.refused.clear();
+    }
+
+    /// How many nodes have sent something to the agent that was killed last.
+    pub fn refused(&self) -> usize {
+        self.refused.len()
     }
 
     fn step(&mut self) {
@@ -206,7 +232,16 @@ impl Crowd {
                 let outputs = self.nodes[to].core.confirmed(now, from, RTT);
                 self.carry_out(to, outputs);
             }
-            Event::Arrival { .. } | Event::Confirmation { .. } => {}
+            Event::Arrival { to, from, .. } if self.nodes[to].refuses => {
+                self.refused.insert(from);
+                self.transmit(to, from, Event::Refusal { to: from, from: to });
+            }
+            Event::Refusal { to, from } if self.nodes[to].up => {
+                let from = self.nodes[from].id;
+                let outputs = self.nodes[to].core.evidence(now, from, Evidence::Refused);
+                self.carry_out(to, outputs);
+            }
+            Event::Arrival { .. } | Event::Confirmation { .. } | Event::Refusal { .. } => {}
         }
     }
 
@@ -235,6 +270,9 @@ impl Crowd {
         for LivenessEvent { node, from, to, .. } in outputs.notify {
             let counts = |state: State| usize::from(state.is_active());
             self.nodes[at].alive = self.nodes[at].alive + counts(to) - counts(from);
+            if counts(to) != counts(from) {
+                self.changed = self.now;
+            }
             if to == State::Down {
                 let other = &self.nodes[self.seat(&node)];
                 self.false_downs += u64::from(other.up && other.side == self.nodes[at].side);

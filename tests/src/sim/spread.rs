@@ -19,9 +19,34 @@ use rand::{RngExt, SeedableRng};
 /// How long a frame takes, at least and at most: it waits for a disk, too.
 const HOP: std::ops::Range<Duration> = Duration::from_millis(1)..Duration::from_millis(5);
 
+/// After how long QUIC first sends a lost packet again, where a round trip takes 1 ms: RFC 9002, section
+/// 6.2.1. Each further attempt waits twice as long.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(30);
+
 /// How often an agent tells another what it holds, and how long it lets a push come first.
 const COMPARE_EVERY: Duration = Duration::from_secs(2);
 const PUSH_TIME: Duration = Duration::from_secs(1);
+
+/// What the network loses.
+#[derive(Debug, Clone, Copy)]
+pub enum Loss {
+    /// This share of the packets. Frames travel on streams, so they arrive later.
+    Packets(f64),
+    /// This share of the frames, for good: their connections break.
+    Frames(f64),
+}
+
+impl Loss {
+    /// How long a frame takes, if it arrives.
+    fn hop(self, rng: &mut StdRng) -> Option<Duration> {
+        let resent = match self {
+            Self::Packets(share) => (0..10).take_while(|_| rng.random_bool(share)).count(),
+            Self::Frames(share) if rng.random_bool(share) => return None,
+            Self::Frames(_) => 0,
+        };
+        Some(rng.random_range(HOP) + PROBE_TIMEOUT * ((1 << resent) - 1))
+    }
+}
 
 /// What became of a write.
 #[derive(Debug, Clone, Copy)]
@@ -43,8 +68,8 @@ pub fn kept_at_rest(me: NodeId, ring: &Ring) -> Kept {
     overlay.kept().clone()
 }
 
-/// Writes once on one of `nodes` nodes. The network loses the share `loss` of the frames.
-pub fn spread(nodes: usize, loss: f64, seed: u64) -> Spread {
+/// Writes once on one of `nodes` nodes.
+pub fn spread(nodes: usize, loss: Loss, seed: u64) -> Spread {
     let mut rng = StdRng::seed_from_u64(seed);
     let keys: Vec<Keypair> = (0..nodes).map(|_| Keypair::from_seed(rng.random())).collect();
     let ids: Vec<NodeId> = keys.iter().map(Keypair::node_id).collect();
@@ -76,9 +101,8 @@ pub fn spread(nodes: usize, loss: f64, seed: u64) -> Spread {
                     PushFrame::Changes { changes, relay, receipt: false, floor: 0 }.encode();
                 for node in &told {
                     spread.frames += 1;
-                    if !rng.random_bool(loss) {
-                        let arrives = now + rng.random_range(HOP);
-                        queue.insert((arrives, spread.frames), (index[node], frame.clone()));
+                    if let Some(hop) = loss.hop(&mut rng) {
+                        queue.insert((now + hop, spread.frames), (index[node], frame.clone()));
                     }
                 }
             }

@@ -6,12 +6,12 @@ use std::time::Duration;
 use peerage_tests::figures::{growth, quantile};
 use peerage_tests::process::{cpu_seconds, rss_bytes};
 use peerage_tests::sim::crowd::Crowd;
-use peerage_tests::sim::spread::spread;
+use peerage_tests::sim::spread::{Loss, Spread, spread};
 use peerage_tests::table::Table;
 
 use crate::vitals;
 
-/// What share of datagrams and frames is lost.
+/// What share of the packets is lost. For one row, the same share of the connections breaks.
 const LOSS: f64 = 0.01;
 
 /// How long a state may take, in simulated time.
@@ -26,7 +26,7 @@ const WINDOW: Duration = Duration::from_secs(20);
 /// Up to how many nodes exchange vitals. Beyond, there are only more circles of the same size.
 const VITALS_MAX: usize = 1_000;
 
-/// How many nodes are killed, one after the other, and how many writes are made.
+/// How many hosts and how many agents are killed, one after the other, and how many writes are made.
 const KILLED: usize = 5;
 const WRITES: u64 = 5;
 
@@ -100,29 +100,51 @@ fn liveness(size: usize, cell: &mut Cell<'_>) {
     cell("idle: liveness bytes per node and second", format!("{bytes:.0}"), Some(bytes));
     cell("idle: CPU of the detector, µs per node and second", format!("{cpu:.0}"), Some(cpu));
     let downs = crowd.false_downs();
-    let mut detected = Vec::new();
-    for killed in 1..=KILLED.min(size / 3) {
-        crowd.kill(killed);
-        detected.push(crowd.until_all_see(size - 1 - killed, GIVE_UP).unwrap_or(GIVE_UP));
-        crowd.pass(SETTLE / 4);
-    }
-    let (median, worst) = (quantile(&detected, 0.5), quantile(&detected, 1.0));
-    cell("killed, until all know: median", seconds(median), Some(median.as_secs_f64()));
-    cell("killed, until all know: worst", seconds(worst), None);
+    deaths(&mut crowd, size, cell);
     cell("called down, though up", (crowd.false_downs().max(downs)).to_string(), None);
 }
 
+/// Kills hosts, which fall silent, and then agents, whose ports refuse.
+fn deaths(crowd: &mut Crowd, size: usize, cell: &mut Cell<'_>) {
+    let (mut dead, mut dialling) = (0, 0);
+    for (row, refuses) in [("a host dies", false), ("an agent is killed", true)] {
+        let mut detected = Vec::new();
+        for _ in 0..KILLED.min(size.div_ceil(4)) {
+            dead += 1;
+            if refuses {
+                crowd.kill_agent(dead)
+            } else {
+                crowd.kill(dead)
+            }
+            detected.push(crowd.until_all_see(size - 1 - dead, GIVE_UP).unwrap_or(GIVE_UP));
+            dialling = dialling.max(crowd.refused());
+            crowd.pass(SETTLE / 4);
+        }
+        let (median, worst) = (quantile(&detected, 0.5), quantile(&detected, 1.0));
+        cell(
+            &format!("{row}, until all know: median"),
+            seconds(median),
+            Some(median.as_secs_f64()),
+        );
+        cell(&format!("{row}, until all know: worst"), seconds(worst), None);
+    }
+    cell("an agent is killed: nodes that try it until then, most", dialling.to_string(), None);
+}
+
 fn writes(size: usize, cell: &mut Cell<'_>) {
-    let spreads: Vec<_> = (0..WRITES).map(|seed| spread(size, LOSS, seed)).collect();
-    let missed = spreads.iter().map(|spread| size - spread.pushed_to).max().unwrap_or(0);
-    let pushed: Vec<_> = spreads.iter().map(|spread| spread.pushed_within).collect();
-    let all: Vec<_> = spreads.iter().map(|spread| spread.all_within).collect();
+    let write = |loss| Vec::from_iter((0..WRITES).map(|seed| spread(size, loss, seed)));
+    let worst = |spreads: &[Spread]| {
+        seconds(spreads.iter().map(|spread| spread.all_within).max().unwrap_or_default())
+    };
+    let spreads = write(Loss::Packets(LOSS));
+    cell("a write: on all nodes, worst", worst(&spreads), None);
     let frames: Vec<_> = spreads.iter().map(|s| s.frames as f64 / size as f64).collect();
-    cell("a write: pushed to the last that a push reaches", seconds(quantile(&pushed, 0.5)), None);
-    cell("a write: nodes that the push missed, worst", missed.to_string(), None);
-    cell("a write: on all nodes, worst", seconds(quantile(&all, 1.0)), None);
     let frames = quantile(&frames, 0.5);
     cell("a write: frames per node", format!("{frames:.1}"), Some(frames));
+    let spreads = write(Loss::Frames(LOSS));
+    let missed = spreads.iter().map(|spread| size - spread.pushed_to).max().unwrap_or(0);
+    cell("a write while connections break: nodes that the push missed", missed.to_string(), None);
+    cell("a write while connections break: on all nodes, worst", worst(&spreads), None);
 }
 
 fn seconds(time: Duration) -> String {
