@@ -33,7 +33,6 @@ impl Liveness {
             }
             if evidence != Evidence::Refused || self.heeds_refusal(node) {
                 self.doubt(node, evidence);
-                self.review_early_verdict(node);
             }
         }
         self.settle()
@@ -193,22 +192,14 @@ impl Liveness {
     /// a handshake, so this node first waits whether a second peer says the same.
     pub(super) fn hear_early_verdict(&mut self, from: NodeId, node: NodeId) {
         let is_partial = self.overlay.kept().is_partial;
-        self.note(node).condemned_by = is_partial.then_some(from);
+        if is_partial {
+            self.note(node).condemned_by.get_or_insert(from);
+        }
         if is_partial && !self.overlay.kept().has(&node) {
             let deadline = self.now + pace::SECOND_VERDICT;
             self.timers.set_by(deadline, Alarm::About(node, Step::CheckVerdict));
         } else {
             self.check_verdict(node);
-        }
-    }
-
-    /// There is evidence now: a verdict that came too early may count.
-    fn review_early_verdict(&mut self, node: NodeId) {
-        let by = self.notes.get(&node).and_then(|note| note.condemned_by);
-        let (Some(by), Some(seat)) = (by, self.table.seat(&node)) else { return };
-        let verdict = self.table.claim(seat).map(|claim| claim.but(State::Down));
-        if let Some(verdict) = verdict.filter(|it| self.had_time_to_object(by, seat, it)) {
-            self.apply(verdict, Cause::Told(by));
         }
     }
 

@@ -3,6 +3,7 @@
 use super::codec::{BEAT, Beat, Datagram, GOODBYE, Message};
 use super::identity::{Claim, Incarnation, Life};
 use super::judging::Cause;
+use super::table::Note;
 use super::{Evidence, Liveness, Outputs, Refused, State, pace};
 use crate::allowance::Bucket;
 use crate::id::NodeId;
@@ -223,14 +224,16 @@ impl Liveness {
 
     /// Whether a member was suspected long enough ago to have answered this verdict of the peer `from`.
     /// That time is short where its port refuses this node, too, and no answer comes through others. It
-    /// is also short for the second peer's verdict, where a node does not keep all members.
-    pub(super) fn had_time_to_object(&self, from: NodeId, seat: Seat, verdict: &Claim) -> bool {
-        let note = self.notes.get(&verdict.life.node);
-        let is_refused = note.is_some_and(|note| note.doubt == Some(Evidence::Refused));
-        let is_second = note.and_then(|note| note.condemned_by).is_some_and(|other| other != from);
-        let objection = match is_refused || is_second {
-            true => pace::OBJECTION,
-            false => pace::suspicion(self.table.len()) - pace::NEWS_APART,
+    /// is also short for a second peer's verdict, unless the member has just answered this node.
+    fn had_time_to_object(&self, from: NodeId, seat: Seat, verdict: &Claim) -> bool {
+        let node = verdict.life.node;
+        let is_second = |note: &Note| {
+            note.condemned_by.is_some_and(|first| first != from) && self.now >= note.trusted_until
+        };
+        let objection = match self.notes.get(&node) {
+            Some(note) if note.doubt == Some(Evidence::Refused) => pace::OBJECTION,
+            Some(note) if is_second(note) => self.time_to_answer(pace::OBJECTION, &node),
+            _ => pace::suspicion(self.table.len()) - pace::NEWS_APART,
         };
         self.table.claim(seat) == Some(verdict.but(State::Suspect))
             && self.now >= self.table.since(seat) + objection

@@ -30,7 +30,8 @@ impl Liveness {
         let why = is_change.then(|| self.why(seat, claim.state, restarted, cause));
         let was_watched = claim.state == State::Suspect && self.watches(node);
         self.table.put(seat, claim);
-        if claim.state != State::Left {
+        // A verdict on a member that was not alive here is taken unchecked. Others would count it as a second one.
+        if claim.state.is_active() || (claim.state == State::Down && from.is_active()) {
             self.news.is_pressing |= known.is_some() || claim.state != State::Alive;
             self.news.queue(seat, &mut self.table);
         }

@@ -282,7 +282,12 @@ impl Liveness {
     }
 
     fn patience(&self, base: Duration, node: &NodeId) -> Duration {
-        base.max(self.rtt(node).unwrap_or_default().mul_f64(1.5)) * self.timers.multiplier()
+        self.time_to_answer(base, node) * self.timers.multiplier()
+    }
+
+    /// `base`, or longer if the way to the member is long.
+    fn time_to_answer(&self, base: Duration, node: &NodeId) -> Duration {
+        base.max(self.rtt(node).unwrap_or_default().mul_f64(1.5))
     }
 
     fn rtt(&self, node: &NodeId) -> Option<Duration> {

@@ -50,7 +50,8 @@ pub(super) const RTT_UNMEASURED: Duration = Duration::from_millis(100);
 pub(super) const INSIST: Duration = Duration::from_millis(50);
 
 /// A member that others call down, and whose port refuses this node, too, had this long to object since
-/// it was suspected here: this node asked it in that time, directly and through others.
+/// it was suspected here: this node asked it in that time, directly and through others. Among more
+/// members than a node keeps, the same holds for a member that two peers call down.
 pub(super) const OBJECTION: Duration = Duration::from_millis(70);
 
 /// How long a node waits for a second peer to call a member down, before it dials that member: two

@@ -45,7 +45,7 @@ pub(super) struct Note {
     pub(super) doubt: Option<Evidence>,
     /// Until when evidence against it is ignored, because it answered in spite of earlier evidence.
     pub(super) trusted_until: Duration,
-    /// The last peer that said too early, in the present suspicion, that it is down. It is not noted
+    /// The first peer that said too early, in the present suspicion, that it is down. It is not noted
     /// where all members are kept: there a node checks each verdict at little cost.
     pub(super) condemned_by: Option<NodeId>,
     /// Whether it took this node for lost while it was away.

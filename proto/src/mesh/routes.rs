@@ -43,6 +43,8 @@ struct Route {
     heard_through: Option<NodeId>,
     failures: u32,
     rests_until: Duration,
+    /// Whether the dial that failed was made only to carry packets of other nodes.
+    rests_for_carrying: bool,
     /// While a dial of a node that was never met is under way: whether news of the node began it.
     unmet_dial: Option<bool>,
     /// Whether the node became known to be back after the last dial began.
@@ -92,7 +94,7 @@ impl Routes {
     /// [`Held`]; no dial may begin.
     pub fn begin_dial(&mut self, id: NodeId, on_news: bool, now: Duration) -> Result<(), Held> {
         let route = self.routes.entry(id).or_default();
-        if !on_news && route.rests_until > now {
+        if !on_news && !route.rests_for_carrying && route.rests_until > now {
             return Err(Held::Resting(route.rests_until - now));
         }
         if !route.whereabouts.is_met {
@@ -100,6 +102,7 @@ impl Routes {
             route.unmet_dial = Some(on_news);
         }
         (route.rests_until, route.came_back, route.is_repeat) = (Duration::ZERO, false, false);
+        route.rests_for_carrying = false;
         if on_news {
             route.failures = 0;
         }
@@ -117,6 +120,17 @@ impl Routes {
         if failure == Failure::NoAddress {
             self.routes.remove(&id);
         }
+    }
+
+    /// The dial that has [failed](Self::dial_failed) was made only to carry packets, and tried no detours.
+    /// So its rest does not hold back [`Self::begin_dial`]; it shows in [`Self::rests`].
+    pub fn failed_to_carry(&mut self, id: NodeId) {
+        self.routes.entry(id).and_modify(|route| route.rests_for_carrying = true);
+    }
+
+    /// Whether the node rests after a dial of any kind.
+    pub fn rests(&self, id: NodeId, now: Duration) -> bool {
+        self.routes.get(&id).is_some_and(|route| route.rests_until > now)
     }
 
     /// A dial has [failed](Self::dial_failed) to reach a node. If the node came back during that dial,

@@ -259,6 +259,18 @@ fn news_of_a_node_ends_its_rest() {
 }
 
 #[test]
+fn a_dial_that_was_only_to_carry_does_not_hold_back_the_nodes_own() {
+    let (mut routes, node, now) = (Routes::default(), IDS[0], ms(1));
+    routes.begin_dial(node, false, now).unwrap();
+    routes.dial_failed(node, Failure::Unreached, now, 1.0);
+    routes.failed_to_carry(node);
+    assert!(routes.rests(node, now));
+    assert_eq!(routes.begin_dial(node, false, now), Ok(()));
+    routes.dial_failed(node, Failure::Unreached, now, 1.0);
+    assert!(routes.begin_dial(node, false, now).is_err());
+}
+
+#[test]
 fn a_connection_wants_to_leave_a_silent_path_a_detour_and_a_worse_address() {
     let (mut routes, node) = (Routes::default(), IDS[0]);
     let roster = || Places::from(vec![Address::Ip(at(1)), Address::Ip(at(2))]);

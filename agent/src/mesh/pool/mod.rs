@@ -236,7 +236,8 @@ impl Pool {
     pub(super) fn seek_to_carry(self: &Arc<Self>, id: NodeId) {
         let mut table = self.write();
         let is_new = !table.peers.contains_key(&id) && !table.dials.contains_key(&id);
-        if is_new && let Ok(dial) = self.dial_in(&mut table, id, false) {
+        let is_due = is_new && !table.routes.rests(id, self.now());
+        if is_due && let Ok(dial) = self.dial_in(&mut table, id, false) {
             dial.is_to_carry = true;
         }
     }
@@ -330,7 +331,7 @@ impl Pool {
                 () = self.in_time(self.detours_unheard(id)) => {}
                 () = failed.notified() => {}
             }
-            self.until(|| !self.dials_to_carry(id)).await;
+            self.until(|| self.dials_for_itself(id)).await;
             self.dialler.race_over(id, ALPN_MEMBER, &self.detours_to(id, None), DIAL).await
         };
         let (mut direct, mut around) = (pin!(direct), pin!(around));
@@ -380,11 +381,11 @@ impl Pool {
     }
 
     fn may_go_round(&self, id: NodeId) -> bool {
-        (!self.is_late() || self.is_heard_elsewhere(id)) && !self.dials_to_carry(id)
+        (!self.is_late() || self.is_heard_elsewhere(id)) && self.dials_for_itself(id)
     }
 
-    fn dials_to_carry(&self, id: NodeId) -> bool {
-        self.read().dials.get(&id).is_some_and(|dial| dial.is_to_carry)
+    fn dials_for_itself(&self, id: NodeId) -> bool {
+        self.read().dials.get(&id).is_some_and(|dial| !dial.is_to_carry)
     }
 
     fn is_late(&self) -> bool {
@@ -488,9 +489,12 @@ impl Pool {
             true => table.errors.insert(id, Arc::new(error.clone())),
             false => table.errors.remove(&id),
         };
-        if let Some(dial) = table.dials.remove(&id) {
-            dial.fail(&error, &self.counters);
+        let Some(dial) = table.dials.remove(&id) else { return };
+        if dial.is_to_carry {
+            // A detour may still reach the node, so this failure is no evidence against it.
+            return table.routes.failed_to_carry(id);
         }
+        dial.fail(&error, &self.counters);
         // It may be that nobody listens to events.
         let _ = self.events.send(Event::Unreachable { peer: id, addresses, error });
     }

@@ -139,6 +139,7 @@ async fn a_member_that_is_asked_to_carry_tries_detours_only_when_it_needs_the_no
     meet(&c, &[&a, &d]).await;
     meet(&d, &[&b]).await;
     world.cuts.cut_between(c.address(), b.address());
+    let mut c_events = c.mesh.events();
     let ask_to_carry = async || {
         let dials = c.mesh.totals().dials;
         let carry = peerage_proto::wire::Detour::Carry { to: b.id, packet: b"for b" };
@@ -153,7 +154,12 @@ async fn a_member_that_is_asked_to_carry_tries_detours_only_when_it_needs_the_no
     until("c gives up", || c.mesh.totals().dials_failed == 1).await;
     assert_eq!(d.mesh.totals().carried, 0);
 
+    let events = std::iter::from_fn(|| c_events.try_recv().ok());
+    assert_eq!(events.filter(|event| matches!(event, Event::Unreachable { .. })).count(), 0);
+
     ask_to_carry().await;
+    // This dial is then past the time at which it would have tried detours.
+    tokio::time::sleep(2 * c.mesh.pool.detours_after()).await;
     soon(c.mesh.connect(b.id)).await.unwrap();
     assert_eq!((path(&c, &b), c.mesh.totals().dials_failed), (Some(Path::Through(d.id)), 1));
 }

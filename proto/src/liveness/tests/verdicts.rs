@@ -54,10 +54,9 @@ fn a_node_checks_the_verdict_of_one_peer_itself() {
     tell(&mut net, Duration::ZERO, 1, victim, State::Down);
     tell(&mut net, pace::OBJECTION, 1, victim, State::Down);
     assert_eq!(net.standing(0, victim).state, State::Suspect);
-    net.kill(victim);
-    (net.refusing, net.broken) =
-        (true, (1..32).filter(|to| *to != victim).map(|to| (0, to)).collect());
-    net.until(60 * MS, |net| net.standing(0, victim).state == State::Down).expect("it is refused");
+    assert!(!net.pairs.contains(&(0, victim)));
+    net.run(pace::SECOND_VERDICT - pace::OBJECTION);
+    assert!(net.pairs.contains(&(0, victim)));
 }
 
 #[test]
@@ -76,4 +75,45 @@ fn a_node_that_keeps_all_members_checks_also_the_verdicts_of_two_peers() {
     tell(&mut net, Duration::ZERO, 1, 9, State::Down);
     tell(&mut net, pace::OBJECTION, 2, 9, State::Down);
     assert_eq!(net.standing(0, 9).state, State::Suspect);
+}
+
+#[test]
+fn two_verdicts_do_not_count_against_a_member_that_has_just_answered() {
+    let (mut net, victim) = sparse();
+    tell(&mut net, Duration::ZERO, 1, victim, State::Down);
+    net.run(pace::SECOND_VERDICT);
+    net.core(0).answered(id(victim));
+    tell(&mut net, MS, 2, victim, State::Down);
+    assert_eq!(net.standing(0, victim).state, State::Suspect);
+}
+
+#[test]
+fn a_node_that_has_just_started_does_not_second_a_verdict() {
+    let (mut net, victim) = sparse();
+    net.start(0, 2);
+    tell(&mut net, Duration::ZERO, 1, victim, State::Down);
+    assert_eq!(net.standing(0, victim).state, State::Down);
+    let due = net.core(0).next_deadline().expect("it has news of the peer");
+    let sent = net.core(0).expired(Now { mono: due, wall_ms: 0 }).send;
+    let claims = sent.iter().flat_map(|(_, it)| Datagram::parse(it).expect("its own").claims);
+    assert_eq!(claims.map(|claim| claim.state).collect::<Vec<_>>(), [State::Alive]);
+}
+
+#[test]
+fn one_member_alone_puts_out_nobody_also_where_a_firewall_refuses() {
+    let (mut net, victim) = sparse();
+    (net.downs, net.delay) = (0, 15 * MS);
+    net.broken = vec![(0, victim), (victim, 0)];
+    for _ in 0..20 {
+        let verdict = net.core(victim).own_claim().but(State::Down);
+        for to in (0..31).filter(|to| *to != victim) {
+            let news = net.gossip(31, to, verdict);
+            net.transmit(31, to, news);
+        }
+        for _ in 0..40 {
+            net.run(10 * MS);
+            net.evidence(0, victim, Evidence::Refused);
+        }
+    }
+    assert_eq!(net.downs, 0);
 }
