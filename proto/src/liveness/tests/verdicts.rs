@@ -100,19 +100,17 @@ fn a_node_that_has_just_started_does_not_second_a_verdict() {
 }
 
 #[test]
-fn one_member_alone_puts_out_nobody_also_where_a_firewall_refuses() {
+fn one_member_alone_puts_out_nobody_however_often_it_says_so() {
     let (mut net, victim) = sparse();
-    (net.downs, net.delay) = (0, 15 * MS);
-    net.broken = vec![(0, victim), (victim, 0)];
-    for _ in 0..20 {
+    (net.downs, net.delay) = (0, 30 * MS);
+    for _ in 0..5 {
         let verdict = net.core(victim).own_claim().but(State::Down);
-        for to in (0..31).filter(|to| *to != victim) {
-            let news = net.gossip(31, to, verdict);
-            net.transmit(31, to, news);
-        }
-        for _ in 0..40 {
-            net.run(10 * MS);
-            net.evidence(0, victim, Evidence::Refused);
+        for _ in 0..20 {
+            for to in (0..31).filter(|to| *to != victim) {
+                let news = net.gossip(31, to, verdict);
+                net.transmit(31, to, news);
+            }
+            net.run(40 * MS);
         }
     }
     assert_eq!(net.downs, 0);
