@@ -153,10 +153,10 @@ fn killed(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
 fn said_down(agent: &Agent, name: &str, killed: SystemTime) -> Duration {
     let words = format!(" {name} down: ");
     eventually(&format!("{} logs that {name} is down", agent.name()), SOON, || {
-        let log = agent.log();
+        let log = whole_log(agent);
         let line = log.lines().rfind(|line| line.contains(&words));
         let time = line.and_then(|line| humantime::parse_rfc3339(line.split(' ').next()?).ok());
-        time.and_then(|time| time.duration_since(killed).ok()).ok_or(log)
+        time.and_then(|time| time.duration_since(killed).ok()).ok_or_else(|| agent.log())
     })
 }
 
@@ -209,8 +209,11 @@ fn says_down(line: &str) -> bool {
 
 /// How many lines of all logs are like this.
 fn of_logs(fleet: &Fleet, like: impl Fn(&str) -> bool) -> usize {
-    let logs = fleet.iter().map(|agent| fs::read_to_string(agent.file("agent.log")));
-    logs.map(|log| log.unwrap_or_default().lines().filter(|line| like(line)).count()).sum()
+    fleet.iter().map(|agent| whole_log(agent).lines().filter(|line| like(line)).count()).sum()
+}
+
+fn whole_log(agent: &Agent) -> String {
+    fs::read_to_string(agent.file("agent.log")).unwrap_or_default()
 }
 
 fn cores() -> f64 {
