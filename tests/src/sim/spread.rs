@@ -53,8 +53,6 @@ impl Loss {
 pub struct Spread {
     /// How many nodes the push reached, its writer included.
     pub pushed_to: usize,
-    /// When the last of them had it.
-    pub pushed_within: Duration,
     /// How many frames were sent.
     pub frames: u64,
     /// When all had it.
@@ -86,8 +84,7 @@ pub fn spread(nodes: usize, loss: Loss, seed: u64) -> Spread {
     let (_, outputs) = written.expect("the write is in bounds");
     replicas[0].committed(&outputs.commit);
 
-    let mut spread =
-        Spread { pushed_to: 1, pushed_within: HOP.start, frames: 0, all_within: Duration::ZERO };
+    let mut spread = Spread { pushed_to: 1, frames: 0, all_within: HOP.start };
     let mut queue: BTreeMap<(Duration, u64), (usize, Vec<u8>)> = BTreeMap::new();
     let mut send =
         |from: usize, now: Duration, changes: &[SignedChange], queue: &mut BTreeMap<_, _>| {
@@ -116,12 +113,11 @@ pub fn spread(nodes: usize, loss: Loss, seed: u64) -> Spread {
             replicas[to].committed(&outputs.commit);
             if !outputs.notify.is_empty() {
                 spread.pushed_to += 1;
-                spread.pushed_within = now;
+                spread.all_within = now;
             }
             send(to, now, &outputs.send, &mut queue);
         }
     }
-    spread.all_within = spread.pushed_within;
     let mut have: Vec<bool> = replicas.iter().map(|r| r.document(&path).is_some()).collect();
     while have.iter().any(|have| !have) {
         // In this time each node tells one other node what it holds; a session ends a difference.
