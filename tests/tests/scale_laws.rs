@@ -103,6 +103,22 @@ fn a_quarter_of_all_datagrams_lost_condemns_none_of_100() {
     assert_eq!(crowd.false_downs(), 0);
 }
 
+/// A restarted node once asked for random parts of the table, and gave up on the last members.
+#[test]
+fn a_restarted_node_meets_all_of_300_in_time_where_a_quarter_of_all_datagrams_is_lost() {
+    let mut crowd = Crowd::new(300, 0.25, 1);
+    crowd.until_all_see(299, MINUTE).expect("all see all");
+    for node in 1..=12 {
+        crowd.pass(Duration::from_secs(2));
+        crowd.kill_agent(node);
+        crowd.until_all_see(298, MINUTE).expect("all know");
+        crowd.restart(node);
+        // After this time the node may call the members down that it has not met.
+        crowd.until_all_see(299, Duration::from_secs(10)).expect("it is back");
+    }
+    assert_eq!(crowd.false_downs(), 0);
+}
+
 #[test]
 fn a_push_reaches_nearly_all_of_300_with_loss_and_comparing_reaches_the_rest() {
     for seed in 0..5 {

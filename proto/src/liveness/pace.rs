@@ -149,6 +149,9 @@ pub(super) const ALL_STARTED: Duration = Duration::from_secs(60);
 /// Members not met yet are asked this often.
 pub(super) const SEEK_UNKNOWN: Duration = Duration::from_millis(100);
 
+/// How many members that are not met yet a node names to a peer each time: three datagrams.
+pub(super) const ASKED_BY_NAME: usize = 3 * CLAIMS_MAX;
+
 /// A member that has just joined is asked about only after this time: mostly the news of it come
 /// sooner.
 pub(super) const NEWS_FIRST: Duration = Duration::from_millis(500);

@@ -1,7 +1,8 @@
 //! Seeking: members that are away are asked for ever, at a bounded rate, so that any partition heals.
 //!
 //! Of the members that were not met yet, a node asks only those that it keeps, and hears of the rest
-//! from them. A node that reaches no member at all for some seconds goes through the whole roster.
+//! from them: from their tables, and once it has met most members, by naming the missing ones.
+//! A node that reaches no member at all for some seconds goes through the whole roster.
 
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ pub(super) struct Seeking {
     /// its own id, so that different nodes ask different members.
     last_kept: Option<NodeId>,
     last_away: Option<NodeId>,
+    /// The missing member that this node named to a peer last.
+    last_named: Option<NodeId>,
     /// When members that are away are asked next.
     away_due: Duration,
     /// When a member went away or came back last.
@@ -133,14 +136,12 @@ impl Liveness {
         let unmet = if alive == 0 && has_waited { self.table.count(State::Unknown) } else { 0 };
         let share = ((self.away() + unmet) * pace::SEEKERS) as f64 / (alive + 1) as f64;
         let count = ((share + self.rng.random::<f64>()) as usize).min(pace::SEEK_FANOUT);
-        let last = self.seeking.last_away.and_then(|node| self.table.seat(&node));
-        let from = last.unwrap_or(self.table.me());
         let is_sought = |seat: &Seat| match self.table.state(*seat) {
             State::Down | State::Left => true,
-            State::Unknown => unmet > 0 && *seat != self.table.me(),
+            State::Unknown => unmet > 0,
             State::Alive | State::Suspect => false,
         };
-        let seats = self.table.ring().around(from, Side::After).chain([from]).filter(is_sought);
+        let seats = self.in_turn(self.seeking.last_away).filter(is_sought);
         for node in seats.take(count).map(|seat| self.table.id(seat)).collect::<Vec<_>>() {
             self.seeking.last_away = Some(node);
             self.announce_to(node);
@@ -151,25 +152,38 @@ impl Liveness {
     fn ask_around(&mut self) {
         let kept = self.overlay.kept();
         let Some(node) = kept.alive.choose(&mut self.rng).copied().or(kept.next) else { return };
-        let (asked, due) = self.seeking.tables;
-        let wanted = if self.table.count(State::Unknown) <= CLAIMS_MAX {
-            let has_just_joined = |seat| {
-                self.table.since(seat) > self.started
-                    && self.is_named_within(seat, pace::NEWS_FIRST)
-            };
-            let seats = self.unknown().filter(|seat| !has_just_joined(*seat));
-            let nodes: Vec<NodeId> = seats.map(|seat| self.table.id(seat)).collect();
-            if nodes.is_empty() {
-                return;
-            }
-            Wanted::These(nodes)
-        } else if self.now >= due {
+        let ((asked, due), unknown) = (self.seeking.tables, self.table.count(State::Unknown));
+        if unknown > CLAIMS_MAX && self.now >= due {
             self.seeking.tables = (asked + 1, self.now + pace::BETWEEN_TABLES.wait(asked));
-            Wanted::All
+            self.send(node, Message::Announce(Wanted::All), Vec::new());
+        } else if unknown > CLAIMS_MAX.max(self.table.len() / 2) {
+            self.announce_to(node);
         } else {
-            Wanted::Some
+            self.ask_by_name(node);
+        }
+    }
+
+    /// Names members that were not met yet to `node`, in turn. Where most members are met, a random part
+    /// of its table would seldom hold the others.
+    fn ask_by_name(&mut self, node: NodeId) {
+        let has_just_joined = |seat| {
+            self.table.since(seat) > self.started && self.is_named_within(seat, pace::NEWS_FIRST)
         };
-        self.send(node, Message::Announce(wanted), Vec::new());
+        let is_sought =
+            |seat: &Seat| self.table.state(*seat) == State::Unknown && !has_just_joined(*seat);
+        let seats = self.in_turn(self.seeking.last_named).filter(is_sought);
+        let nodes = Vec::from_iter(seats.take(pace::ASKED_BY_NAME).map(|seat| self.table.id(seat)));
+        self.seeking.last_named = nodes.last().copied();
+        for part in nodes.chunks(CLAIMS_MAX) {
+            self.send(node, Message::Announce(Wanted::These(part.to_vec())), Vec::new());
+        }
+    }
+
+    /// All other members, once around the ring, beginning behind the one that had the last turn.
+    fn in_turn(&self, last: Option<NodeId>) -> impl Iterator<Item = Seat> {
+        let me = self.table.me();
+        let from = last.and_then(|node| self.table.seat(&node)).unwrap_or(me);
+        self.table.ring().around(from, Side::After).chain([from]).filter(move |seat| *seat != me)
     }
 
     fn unknown(&self) -> impl Iterator<Item = Seat> {

@@ -49,6 +49,8 @@ enum Event {
 
 struct Node {
     id: NodeId,
+    /// How often its agent was started.
+    boot: u64,
     core: Liveness,
     up: bool,
     /// Whether its agent is dead and its host lives.
@@ -61,6 +63,22 @@ struct Node {
     connected: BTreeSet<usize>,
     /// On which side of a partition it is.
     side: bool,
+}
+
+impl Node {
+    fn new(id: NodeId, boot: u64, seed: u64) -> Self {
+        Self {
+            id,
+            boot,
+            core: Liveness::new(id, boot, KEPT_MAX, StdRng::seed_from_u64(seed)),
+            up: false,
+            refuses: false,
+            alarm: None,
+            alive: 0,
+            connected: BTreeSet::new(),
+            side: false,
+        }
+    }
 }
 
 /// What all nodes together have sent so far.
@@ -97,17 +115,7 @@ impl Crowd {
     pub fn new(nodes: usize, loss: f64, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let ids: BTreeSet<NodeId> = (0..nodes).map(|_| NodeId(rng.random())).collect();
-        let node = |id: &NodeId| Node {
-            id: *id,
-            core: Liveness::new(*id, 1, KEPT_MAX, StdRng::seed_from_u64(rng.random())),
-            up: false,
-            refuses: false,
-            alarm: None,
-            alive: 0,
-            connected: BTreeSet::new(),
-            side: false,
-        };
-        let nodes: Vec<Node> = ids.iter().map(node).collect();
+        let nodes = ids.iter().map(|id| Node::new(*id, 1, rng.random())).collect();
         let mut crowd = Self {
             ring: ids.iter().copied().collect(),
             queue: BTreeMap::new(),
@@ -192,6 +200,14 @@ impl Crowd {
         self.refused.clear();
     }
 
+    /// Starts the agent of a killed node anew. It knows the roster, and has no connection.
+    pub fn restart(&mut self, at: usize) {
+        self.nodes.iter_mut().for_each(|node| _ = node.connected.remove(&at));
+        let Node { id, boot, .. } = self.nodes[at];
+        self.nodes[at] = Node::new(id, boot + 1, self.rng.random());
+        self.start(at);
+    }
+
     /// How many nodes have sent something to the agent that was killed last.
     pub fn refused(&self) -> usize {
         self.refused.len()
@@ -202,11 +218,7 @@ impl Crowd {
         self.now = at;
         let now = Now { mono: at, wall_ms: 0 };
         match event {
-            Event::Start(at) => {
-                self.nodes[at].up = true;
-                let outputs = self.nodes[at].core.members(now, self.ring.clone());
-                self.carry_out(at, outputs);
-            }
+            Event::Start(at) => self.start(at),
             Event::Alarm(at) => {
                 let node = &mut self.nodes[at];
                 // Skips an alarm if the core has changed its deadline since the alarm was queued.
@@ -243,6 +255,13 @@ impl Crowd {
             }
             Event::Arrival { .. } | Event::Confirmation { .. } | Event::Refusal { .. } => {}
         }
+    }
+
+    fn start(&mut self, at: usize) {
+        self.nodes[at].up = true;
+        let now = Now { mono: self.now, wall_ms: 0 };
+        let outputs = self.nodes[at].core.members(now, self.ring.clone());
+        self.carry_out(at, outputs);
     }
 
     fn connect(&mut self, at: usize, with: usize) {

@@ -132,3 +132,17 @@ fn first_meetings_are_told_together_and_other_news_do_not_wait_for_them() {
     node.run(MS);
     assert_eq!(node.rounds_of_news().len(), 1, "a restart is told at once");
 }
+
+#[test]
+fn a_node_that_has_met_most_members_asks_for_each_of_the_others_by_name() {
+    let mut node = Starter::new();
+    node.meet(1..200, Duration::ZERO);
+    node.run(2 * SECOND);
+    let mut named = BTreeSet::new();
+    for (.., message) in &node.sent {
+        if let Message::Announce(Wanted::These(nodes)) = message {
+            named.extend(nodes.iter().copied());
+        }
+    }
+    assert_eq!(named, (200..MEMBERS).map(member).collect());
+}
