@@ -15,13 +15,13 @@ use quinn::{
     AsyncUdpSocket, Endpoint, EndpointConfig, MtuDiscoveryConfig, Runtime, ServerConfig,
     TransportConfig, VarInt,
 };
-use quinn_proto::HashedConnectionIdGenerator;
 use ring::hmac;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 
 use peerage_proto::identity::Keypair;
 
 use super::gauge::Gauged;
+use super::ids::ConnectionIds;
 use super::socket::{HearingSocket, Refusals};
 use super::timer::QuicRuntime;
 use super::tls::Identity;
@@ -68,6 +68,12 @@ const INITIAL_RTT: Duration = Duration::from_millis(100);
 /// 1,452 bytes, so the first probe has the full size, and on Ethernet it is the only one. Where it is
 /// lost, 1,325 bytes are tried, which pass most tunnels.
 const MTU_STEP_BYTES: u16 = 127;
+
+/// The least time between two stateless resets. After a restart all peers wait for one at the same
+/// moment, before they welcome the new start; with quinn's 20 ms, 32 of them needed a second. A reset
+/// answers only one of the [`ConnectionIds`], and is smaller than the packet that it answers, so it
+/// amplifies nothing (RFC 9000, section 10.3.3).
+const BETWEEN_RESETS: Duration = Duration::ZERO;
 
 /// Handshakes that wait to be looked at.
 const INCOMING_MAX: usize = 1024;
@@ -172,10 +178,9 @@ pub(in crate::mesh) fn endpoint(
 
     let reset_key = hmac::Key::new(hmac::HMAC_SHA256, &derived(keypair, b"peerage reset 1"));
     let mut config = EndpointConfig::new(Arc::new(reset_key));
-    config.rng_seed(underlay.rng_seed);
-    let key = derived(keypair, b"peerage connection ids 1");
-    let key = u64::from_be_bytes(key[..8].try_into().expect("eight of 32 bytes"));
-    config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(key)));
+    config.rng_seed(underlay.rng_seed).min_reset_interval(BETWEEN_RESETS);
+    let ids = connection_ids(keypair);
+    config.cid_generator(move || Box::new(ids.clone()));
     let accepting = Accepting { server: server.clone(), mtu_discovery };
     let endpoint = Endpoint::new_with_abstract_socket(
         config,
@@ -216,6 +221,10 @@ pub(in crate::mesh) fn transport(mtu_discovery: bool) -> TransportConfig {
     config
 }
 
+fn connection_ids(keypair: &Keypair) -> ConnectionIds {
+    ConnectionIds::new(&derived(keypair, b"peerage connection ids 2"))
+}
+
 /// A secret of 32 bytes for one purpose that is the same at every start of this node.
 fn derived(keypair: &Keypair, purpose: &[u8]) -> [u8; 32] {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &keypair.seed());
@@ -244,7 +253,33 @@ fn no_ipv6(error: &io::Error) -> bool {
 mod tests {
     use std::net::Ipv6Addr;
 
+    use quinn::ConnectionIdGenerator;
+    use tokio::net::UdpSocket;
+    use tokio::time::timeout;
+
     use super::*;
+
+    #[tokio::test]
+    async fn all_connections_of_an_earlier_start_are_reset_at_their_first_packet() {
+        const PACKET_BYTES: usize = 60;
+        let keypair = Keypair::from_seed([1; 32]);
+        let underlay = Underlay::bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let address = underlay.local_address().unwrap();
+        let _endpoint = endpoint(underlay, &keypair, &Identity::new(&keypair).unwrap()).unwrap();
+        let peers = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let mut ids = connection_ids(&keypair);
+        for _ in 0..32 {
+            // A packet with a short header (RFC 9000, section 17.3.1).
+            let mut packet = [&[0x40], &ids.generate_cid()[..]].concat();
+            packet.resize(PACKET_BYTES, 0);
+            peers.send_to(&packet, address).await.unwrap();
+        }
+        for _ in 0..32 {
+            let mut reset = [0; 1500];
+            let answered = timeout(Duration::from_secs(10), peers.recv(&mut reset)).await;
+            assert!(answered.expect("each packet is answered").unwrap() < PACKET_BYTES);
+        }
+    }
 
     #[tokio::test]
     async fn the_wildcard_takes_both_families_and_tells_its_port() {

@@ -5,6 +5,7 @@ pub(super) mod endpoint;
 pub(super) mod frames;
 pub(super) mod gauge;
 pub(super) mod hello;
+mod ids;
 pub(super) mod socket;
 pub(super) mod timer;
 pub(super) mod tls;

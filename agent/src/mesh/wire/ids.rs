@@ -1,0 +1,69 @@
+//! The connection ids of this node: random bytes, and a tag by which each start of the node knows them.
+//!
+//! Whoever sends a packet with such an id, and no connection has it, gets the id's reset token. That
+//! token would end a later connection with the same id (RFC 9000, section 21.11). So there must be too
+//! many ids to collect their tokens, and nobody else must be able to make them. quinn's
+//! `HashedConnectionIdGenerator` has only 2^24 ids, and its tag can be forged.
+
+use std::time::Duration;
+
+use quinn_proto::{ConnectionId, ConnectionIdGenerator, InvalidCid};
+use ring::hmac;
+
+/// An id has eight bytes, as quinn's own have. The rest after the nonce is the tag.
+const ID_BYTES: usize = 8;
+const NONCE_BYTES: usize = 5;
+
+/// Makes the ids, and recognises them. One guessed id in 2^24 has the right tag.
+#[derive(Clone)]
+pub(super) struct ConnectionIds(hmac::Key);
+
+impl ConnectionIds {
+    /// The ids of the node that has this secret.
+    pub(super) fn new(secret: &[u8; 32]) -> Self {
+        Self(hmac::Key::new(hmac::HMAC_SHA256, secret))
+    }
+
+    fn tagged(&self, nonce: &[u8; NONCE_BYTES]) -> ConnectionId {
+        let tag = hmac::sign(&self.0, nonce);
+        ConnectionId::new(&[nonce, &tag.as_ref()[..ID_BYTES - NONCE_BYTES]].concat())
+    }
+}
+
+impl ConnectionIdGenerator for ConnectionIds {
+    fn generate_cid(&mut self) -> ConnectionId {
+        self.tagged(&rand::random())
+    }
+
+    fn validate(&self, id: &ConnectionId) -> Result<(), InvalidCid> {
+        let nonce = id.first_chunk().ok_or(InvalidCid)?;
+        if self.tagged(nonce) == *id { Ok(()) } else { Err(InvalidCid) }
+    }
+
+    fn cid_len(&self) -> usize {
+        ID_BYTES
+    }
+
+    fn cid_lifetime(&self) -> Option<Duration> {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_start_knows_its_ids_and_no_others() {
+        let (later, other) = (ConnectionIds::new(&[1; 32]), ConnectionIds::new(&[2; 32]));
+        assert!(later.validate(&ConnectionIds::new(&[1; 32]).generate_cid()).is_ok());
+        let id = later.tagged(&[7; NONCE_BYTES]);
+        assert!(id.len() == later.cid_len() && other.validate(&id).is_err());
+        for at in 0..ID_BYTES {
+            let mut changed = id;
+            changed[at] ^= 1;
+            assert!(later.validate(&changed).is_err(), "byte {at} is changed");
+            assert!(later.validate(&ConnectionId::new(&id[..at])).is_err(), "{at} bytes");
+        }
+    }
+}
