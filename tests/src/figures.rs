@@ -1,4 +1,15 @@
-//! Statistics of measured figures.
+//! Statistics of measured figures, and the rest before a figure is measured.
+
+use std::thread;
+use std::time::Duration;
+
+/// Leaves agents alone until they have passed on their news. The rest ends at a random moment
+/// between two of their probes.
+///
+/// While news flow, many packets go to each agent, and its death shows sooner than it usually does.
+pub fn rest() {
+    thread::sleep(Duration::from_secs_f64(rand::random_range(3.0..4.0)));
+}
 
 /// The value below which this share of the measured values lies; the share is between 0 and 1.
 ///

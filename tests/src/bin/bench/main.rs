@@ -25,7 +25,7 @@ use peerage_tests::table::Table;
 use peerage_tests::{Agent, Fleet, binary};
 
 /// The groups of rows, in the order in which they are measured.
-const ROWS: [&str; 17] = [
+const ROWS: [&str; 18] = [
     "join",
     "cold",
     "write",
@@ -37,6 +37,7 @@ const ROWS: [&str; 17] = [
     "strangers",
     "shown",
     "slow",
+    "apart",
     "webless",
     "documents",
     "programs",
@@ -134,6 +135,9 @@ fn measure(nodes: usize, plan: &Plan, table: &mut Table) {
     drop(fleet);
     if wants("slow") {
         writes::beside_a_slow_one(&Fleet::found(nodes), plan.runs, &mut cell);
+    }
+    if wants("apart") {
+        writes::beside_lone_agents(nodes, plan.runs, &mut cell);
     }
     if wants("webless") {
         idle::without_web(nodes, &mut cell);

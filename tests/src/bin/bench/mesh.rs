@@ -1,11 +1,15 @@
 //! How soon nodes find each other, and notice that one is gone.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use peerage_tests::figures::{quantile, rest};
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
 use crate::{median_ms, until_all};
+
+/// How many pairs of kills are one run: the time of a kill depends on the moment of the next beat.
+const KILLS_PER_RUN: usize = 5;
 
 /// Forms a fleet of `nodes` in every run: all but one join at once, then the last one joins.
 /// Returns the last fleet.
@@ -44,20 +48,31 @@ pub(crate) fn cold_start(fleet: &mut Fleet, runs: usize, cell: &mut impl FnMut(&
     cell("cold start of all, until all see all", median_ms(&measured));
 }
 
-/// Kills one node in every run, another one each time.
+/// Kills one node of a fleet at rest, and then another while the news of its return flow.
 pub(crate) fn down(fleet: &mut Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
-    let mut measured = Vec::new();
-    for run in 0..runs {
-        let victim = (run * 7 + 1) % fleet.len();
-        let started = Instant::now();
-        fleet[victim].kill();
-        let survivors: Vec<_> =
-            fleet.iter().enumerate().filter(|(i, _)| *i != victim).map(|(_, a)| a).collect();
-        measured.push(until_all(&survivors, started, |agent| count(agent, "down") == 1));
-        fleet[victim].restart();
-        until_all(&all(fleet), Instant::now(), sees(fleet.len()));
+    let (mut at_rest, mut amid_news) = (Vec::new(), Vec::new());
+    for pair in 0..runs * KILLS_PER_RUN {
+        rest();
+        at_rest.push(kill_and_restart(fleet, pair * 2 % fleet.len()));
+        amid_news.push(kill_and_restart(fleet, (pair * 2 + 1) % fleet.len()));
     }
-    cell("kill -9, until all survivors say down", median_ms(&measured));
+    for (when, measured) in [("at rest", at_rest), ("while news flow", amid_news)] {
+        let [least, median, most] = [0.0, 0.5, 1.0].map(|it| quantile(&measured, it).as_secs_f64());
+        let row = format!("kill -9 {when}, until all survivors say down");
+        cell(&row, format!("{median:.2} s ({least:.2} to {most:.2})"));
+    }
+}
+
+/// Returns how long it took until all survivors said that the victim is down.
+fn kill_and_restart(fleet: &mut Fleet, victim: usize) -> Duration {
+    let started = Instant::now();
+    fleet[victim].kill();
+    let mut survivors = all(fleet);
+    survivors.remove(victim);
+    let took = until_all(&survivors, started, |agent| count(agent, "down") == 1);
+    fleet[victim].restart();
+    until_all(&all(fleet), Instant::now(), sees(fleet.len()));
+    took
 }
 
 fn all(fleet: &Fleet) -> Vec<&Agent> {

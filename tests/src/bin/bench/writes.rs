@@ -108,22 +108,34 @@ pub(crate) fn beside_a_slow_one(fleet: &Fleet, runs: usize, cell: &mut impl FnMu
         fleet.converged();
         ratios.push(beside / usual);
     }
-    let [least, median, most] = [0.0, 0.5, 1.0].map(|share| quantile(&ratios, share));
-    let figure = format!("{median:.2} ({least:.2} to {most:.2})");
-    cell("sustained writes beside a slow member, against none", figure);
+    cell("sustained writes beside a slow member, against none", with_spread(&ratios));
+}
+
+/// Writes in turn on the nodes of one Data Center, and on as many agents that each have their own.
+/// The lone agents replicate nothing, so their rate is the upper bound.
+pub(crate) fn beside_lone_agents(nodes: usize, runs: usize, cell: &mut impl FnMut(&str, String)) {
+    let (joined, lone) = (Fleet::found(nodes), Fleet::start(nodes));
+    lone.iter().for_each(|agent| agent.create("lone"));
+    let (joined, lone) = (Vec::from_iter(joined.iter()), Vec::from_iter(lone.iter()));
+    let mut ratios = Vec::new();
+    for run in 0..runs {
+        let (path, started) = (format!("bench/{run}"), Instant::now());
+        let alone = write_on_all(&lone, &path, started) as f64 / started.elapsed().as_secs_f64();
+        eprintln!("  {alone:.0} writes in a second on lone agents");
+        ratios.push(rate(&joined, &path) / alone);
+    }
+    cell("sustained writes, against agents that replicate nothing", with_spread(&ratios));
+}
+
+fn with_spread(ratios: &[f64]) -> String {
+    let [least, median, most] = [0.0, 0.5, 1.0].map(|share| quantile(ratios, share));
+    format!("{median:.2} ({least:.2} to {most:.2})")
 }
 
 /// How many writes these agents take in a second, below a path, until all of them hold the same.
 fn rate(agents: &[&Agent], path: &str) -> f64 {
     let started = Instant::now();
-    let written: u64 = thread::scope(|scope| {
-        let writer = |w: usize| {
-            let socket = agents[w % agents.len()].socket();
-            scope.spawn(move || write_on(&socket, &format!("{path}/{w}"), started))
-        };
-        let writers: Vec<_> = (0..WRITERS).map(writer).collect();
-        writers.into_iter().map(|writer| writer.join().expect("a writer writes")).sum()
-    });
+    let written = write_on_all(agents, path, started);
     let writing = started.elapsed();
     let mut took = writing;
     // The digests of all must be equal at one moment, so the first agent is asked anew for each
@@ -159,6 +171,18 @@ pub(crate) fn import(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, Str
     }
     cell("import of 10,000 documents of 1 kB", format!("{:.0}/s", quantile(&here, 0.5)));
     cell("the same, on all", format!("{:.0}/s", quantile(&everywhere, 0.5)));
+}
+
+/// Spreads the writers over the agents; returns how many writes were acknowledged in all.
+fn write_on_all(agents: &[&Agent], path: &str, started: Instant) -> u64 {
+    thread::scope(|scope| {
+        let writer = |w: usize| {
+            let socket = agents[w % agents.len()].socket();
+            scope.spawn(move || write_on(&socket, &format!("{path}/{w}"), started))
+        };
+        let writers: Vec<_> = (0..WRITERS).map(writer).collect();
+        writers.into_iter().map(|writer| writer.join().expect("a writer writes")).sum()
+    })
 }
 
 /// Writes until the time is over; returns how many writes were acknowledged.

@@ -4,6 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_tests::Lab;
+use peerage_tests::figures::rest;
 
 use crate::side::{Side, all_present, others, until_present, victims};
 use peerage_tests::comparison::{Figures, Unit};
@@ -29,11 +30,12 @@ pub(crate) fn goodbye(side: &mut impl Side, runs: usize, figures: &mut Figures) 
     figures.add("a goodbye, until all others know", Unit::Seconds, measured);
 }
 
-/// Measures the death of one agent, in every run another one's.
+/// Measures the death of one agent among agents at rest, in every run another one's.
 pub(crate) fn kill(side: &mut impl Side, runs: usize, figures: &mut Figures) {
     let hosts = side.hosts();
     let mut measured = Vec::new();
     for victim in victims(hosts, runs) {
+        rest();
         let started = Instant::now();
         side.kill(victim);
         let took = until_present(side, others(hosts, victim), hosts - 1, started);
@@ -41,7 +43,7 @@ pub(crate) fn kill(side: &mut impl Side, runs: usize, figures: &mut Figures) {
         side.start(victim);
         all_present(side);
     }
-    figures.add("kill -9, until all survivors say down", Unit::Seconds, measured);
+    figures.add("kill -9 at rest, until all survivors say down", Unit::Seconds, measured);
 }
 
 /// Measures the cut of one host's cable and its return, in every run another host's.

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use peerage_tests::figures::quantile;
+use peerage_tests::figures::{quantile, rest};
 use peerage_tests::patience::{SOON, eventually};
 use peerage_tests::process::{cpu_seconds, own_bytes, rss_bytes};
 use peerage_tests::table::Table;
@@ -131,6 +131,7 @@ fn written(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
 fn killed(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
     let (mut down, mut back) = (Vec::new(), Vec::new());
     for _ in 0..KILLS {
+        rest();
         let mut victim = fleet.take(1);
         let (started, killed) = (Instant::now(), SystemTime::now());
         victim.kill();
@@ -145,7 +146,7 @@ fn killed(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
         back.push(started.elapsed());
     }
     let [least, median, most] = [0.0, 0.5, 1.0].map(|share| seconds(quantile(&down, share)));
-    cell("kill -9 of one, until all others say down", format!("{median} ({least} to {most})"));
+    cell("kill -9 at rest, until all others say down", format!("{median} ({least} to {most})"));
     cell("it starts again, until all see all", seconds(quantile(&back, 0.5)));
 }
 
