@@ -1,15 +1,4 @@
-//! Statistics of measured figures, and the rest before a figure is measured.
-
-use std::thread;
-use std::time::Duration;
-
-/// Leaves agents alone until they have passed on their news. The rest ends at a random moment
-/// between two of their probes.
-///
-/// While news flow, many packets go to each agent, and its death shows sooner than it usually does.
-pub fn rest() {
-    thread::sleep(Duration::from_secs_f64(rand::random_range(3.0..4.0)));
-}
+//! Statistics of measured figures.
 
 /// The value below which this share of the measured values lies; the share is between 0 and 1.
 ///
@@ -20,6 +9,17 @@ pub fn quantile<T: Copy + PartialOrd>(measured: &[T], share: f64) -> T {
     sorted.sort_by(|a, b| a.partial_cmp(b).expect("what is measured is a number"));
     let at = (share * (sorted.len() - 1) as f64).round() as usize;
     sorted[at]
+}
+
+/// The median of the measured values, with the least and the most: `0.31 s (0.12 to 0.80)`. A ratio has
+/// an empty unit.
+///
+/// # Panics
+/// When nothing was measured.
+pub fn with_spread(measured: &[f64], unit: &str) -> String {
+    let [least, median, most] = [0.0, 0.5, 1.0].map(|share| quantile(measured, share));
+    let median = format!("{median:.2} {unit}");
+    format!("{} ({least:.2} to {most:.2})", median.trim_end())
 }
 
 /// The exponent `e` of the growth `cost = c * size^e` that fits best, by least squares over the
@@ -54,6 +54,8 @@ mod tests {
     #[test]
     fn a_quantile_is_one_of_the_measured() {
         assert_eq!(quantile(&[5, 1, 9], 0.5), 5);
+        assert_eq!(with_spread(&[5.0, 1.0, 9.0], "s"), "5.00 s (1.00 to 9.00)");
+        assert_eq!(with_spread(&[0.5], ""), "0.50 (0.50 to 0.50)");
         assert_eq!(quantile(&[5, 1, 9], 1.0), 9);
     }
 }

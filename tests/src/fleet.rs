@@ -169,3 +169,11 @@ impl DerefMut for Fleet {
         &mut self.0
     }
 }
+
+/// Leaves agents alone until they have passed on their news. The rest ends at a random moment
+/// between two of their probes.
+///
+/// While news flow, many packets go to each agent, and its death shows sooner than it usually does.
+pub fn rest() {
+    thread::sleep(Duration::from_secs_f64(rand::random_range(3.0..4.0)));
+}

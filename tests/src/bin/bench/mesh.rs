@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use peerage_tests::figures::{quantile, rest};
+use peerage_tests::figures::with_spread;
+use peerage_tests::fleet::rest;
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
@@ -57,9 +58,9 @@ pub(crate) fn down(fleet: &mut Fleet, runs: usize, cell: &mut impl FnMut(&str, S
         amid_news.push(kill_and_restart(fleet, (pair * 2 + 1) % fleet.len()));
     }
     for (when, measured) in [("at rest", at_rest), ("while news flow", amid_news)] {
-        let [least, median, most] = [0.0, 0.5, 1.0].map(|it| quantile(&measured, it).as_secs_f64());
+        let measured = Vec::from_iter(measured.iter().map(Duration::as_secs_f64));
         let row = format!("kill -9 {when}, until all survivors say down");
-        cell(&row, format!("{median:.2} s ({least:.2} to {most:.2})"));
+        cell(&row, with_spread(&measured, "s"));
     }
 }
 

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_tests::client::Connection;
-use peerage_tests::figures::quantile;
+use peerage_tests::figures::{quantile, with_spread};
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
@@ -108,7 +108,7 @@ pub(crate) fn beside_a_slow_one(fleet: &Fleet, runs: usize, cell: &mut impl FnMu
         fleet.converged();
         ratios.push(beside / usual);
     }
-    cell("sustained writes beside a slow member, against none", with_spread(&ratios));
+    cell("sustained writes beside a slow member, against none", with_spread(&ratios, ""));
 }
 
 /// Writes in turn on the nodes of one Data Center, and on as many agents that each have their own.
@@ -124,12 +124,7 @@ pub(crate) fn beside_lone_agents(nodes: usize, runs: usize, cell: &mut impl FnMu
         eprintln!("  {alone:.0} writes in a second on lone agents");
         ratios.push(rate(&joined, &path) / alone);
     }
-    cell("sustained writes, against agents that replicate nothing", with_spread(&ratios));
-}
-
-fn with_spread(ratios: &[f64]) -> String {
-    let [least, median, most] = [0.0, 0.5, 1.0].map(|share| quantile(ratios, share));
-    format!("{median:.2} ({least:.2} to {most:.2})")
+    cell("sustained writes, against agents that replicate nothing", with_spread(&ratios, ""));
 }
 
 /// How many writes these agents take in a second, below a path, until all of them hold the same.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use peerage_tests::arguments::at_least;
-use peerage_tests::figures::quantile;
+use peerage_tests::figures::with_spread;
 
 /// The groups of rows.
 const ROWS: [&str; 4] = ["order", "mesh", "idle", "outage"];
@@ -48,8 +48,7 @@ fn main() -> ExitCode {
         };
         let Some(measured) = measured else { return ExitCode::FAILURE };
         for Row { name, unit, figures } in measured {
-            let [median, least, most] = [0.5, 0.0, 1.0].map(|share| quantile(&figures, share));
-            println!("| {name} | {median:.2} {unit} ({least:.2} to {most:.2}) |");
+            println!("| {name} | {} |", with_spread(&figures, unit));
         }
     }
     println!(

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_tests::Lab;
-use peerage_tests::figures::rest;
+use peerage_tests::fleet::rest;
 
 use crate::side::{Side, all_present, others, until_present, victims};
 use peerage_tests::comparison::{Figures, Unit};

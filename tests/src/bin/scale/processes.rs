@@ -6,7 +6,8 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use peerage_tests::figures::{quantile, rest};
+use peerage_tests::figures::{quantile, with_spread};
+use peerage_tests::fleet::rest;
 use peerage_tests::patience::{SOON, eventually};
 use peerage_tests::process::{cpu_seconds, own_bytes, rss_bytes};
 use peerage_tests::table::Table;
@@ -145,8 +146,8 @@ fn killed(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
         until_all_see_all(fleet, started);
         back.push(started.elapsed());
     }
-    let [least, median, most] = [0.0, 0.5, 1.0].map(|share| seconds(quantile(&down, share)));
-    cell("kill -9 at rest, until all others say down", format!("{median} ({least} to {most})"));
+    let down = Vec::from_iter(down.iter().map(Duration::as_secs_f64));
+    cell("kill -9 at rest, until all others say down", with_spread(&down, "s"));
     cell("it starts again, until all see all", seconds(quantile(&back, 0.5)));
 }
 
