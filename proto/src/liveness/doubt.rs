@@ -4,8 +4,8 @@
 //! a firewall between two hosts, or from a forger. So this node first checks in private: it asks the
 //! member directly, more than once, and through others. Only a member that gives no answer is
 //! suspected. It is told so, and declared down if it does not object: after a refusal sooner than for
-//! silence alone. A member that answers is not doubted again for a while, so nobody can make this
-//! node do more than ask.
+//! silence alone, and soonest where two members were refused. A member that answers is not doubted
+//! again for a while, so nobody can make this node do more than ask.
 
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use rand::seq::IndexedRandom;
 
 use super::codec::Message;
 use super::judging::Cause;
+use super::pace::Grace;
 use super::timers::{Alarm, Step};
 use super::{Evidence, Liveness, Outputs, State, Tried, pace};
 use crate::id::NodeId;
@@ -22,10 +23,13 @@ use crate::time::Now;
 /// The number in the questions of this node. It matches answers to members, not to questions.
 const ANY_PROBE: u8 = 0;
 
+/// The number by which a node tells a helper that the port of the member refused it.
+pub(super) const REFUSED_PROBE: u8 = 255;
+
 impl Liveness {
     /// There is evidence that `node` died. It is asked at once, directly and through others. If it
     /// does not answer it is suspected, and declared down if it does not object: 0.2 s after a
-    /// refusal.
+    /// refusal, or 0.1 s where a second member was refused, too.
     pub fn evidence(&mut self, now: Now, node: NodeId, evidence: Evidence) -> Outputs {
         if self.wake(now) {
             if evidence == Evidence::Unreachable {
@@ -61,7 +65,7 @@ impl Liveness {
         let private = match evidence {
             Evidence::Missed => pace::PROBE_THROUGH,
             Evidence::Unreachable => pace::PROBE_TIMEOUT,
-            Evidence::Refused => pace::EVIDENCE_PROBE,
+            Evidence::Refused => self.grace(node).probe,
         };
         let private = match (evidence, claim.state, self.rtt(&node)) {
             // Whoever suspects it has asked in private, and here its port refuses, too.
@@ -70,6 +74,14 @@ impl Liveness {
             _ => private,
         };
         self.wait_for(node, Step::Accuse, private);
+    }
+
+    /// How long a member has to answer whose port refused this node.
+    fn grace(&self, node: NodeId) -> Grace {
+        match self.notes.get(&node).and_then(|note| note.refused_peer) {
+            Some(said) if self.now < said + pace::REFUSAL_COUNTS => pace::REFUSED_TWO,
+            _ => pace::REFUSED_ONE,
+        }
     }
 
     /// The member answered a question, itself or through another member.
@@ -106,17 +118,23 @@ impl Liveness {
         self.wait_for(node, Step::AskDoubted, pace::ASK_DOUBTED);
     }
 
-    /// Asks a few kept members to try.
+    /// Asks a few kept members to try. After a refusal, a watcher of the member asks the other one, too:
+    /// that one heeds a refusal of its own, which other helpers may not.
     fn ask_others(&mut self, node: NodeId) {
         let Some(target) = self.claim(&node) else { return };
         let drawn = self.overlay.kept().alive.sample(&mut self.rng, pace::HELPERS + 1).copied();
-        let helpers: Vec<NodeId> = drawn.filter(|it| *it != node).take(pace::HELPERS).collect();
+        let mut helpers: Vec<NodeId> = drawn.filter(|it| *it != node).take(pace::HELPERS).collect();
+        let is_refused = self.note(node).doubt == Some(Evidence::Refused);
+        if is_refused && self.overlay.kept().is_partial {
+            helpers.extend(self.other_watcher(node).filter(|it| !helpers.contains(it)));
+        }
+        let number = if is_refused { REFUSED_PROBE } else { ANY_PROBE };
         for helper in helpers {
             let through = &mut self.tried(node).through;
             if through.len() < pace::HELPERS_NAMED_MAX && !through.contains(&helper) {
                 through.push(helper);
             }
-            self.send(helper, Message::PingReq(target.life, ANY_PROBE), Vec::new());
+            self.send(helper, Message::PingReq(target.life, number), Vec::new());
         }
     }
 
@@ -139,7 +157,7 @@ impl Liveness {
         self.insist(node);
         self.ask_others(node);
         match evidence {
-            Evidence::Refused => self.await_objection(node, pace::EVIDENCE_SUSPICION),
+            Evidence::Refused => self.await_objection(node, self.grace(node).suspicion),
             _ => self.await_objection(node, pace::suspicion(self.table.len())),
         }
         side.into_iter().for_each(|side| self.ask_further(side));

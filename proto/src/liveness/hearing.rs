@@ -1,6 +1,7 @@
 //! Listening: which datagrams are heard, what is believed of them, and what is answered.
 
 use super::codec::{BEAT, Beat, Datagram, GOODBYE, Message};
+use super::doubt::REFUSED_PROBE;
 use super::identity::{Claim, Incarnation, Life};
 use super::judging::Cause;
 use super::table::Note;
@@ -134,6 +135,9 @@ impl Liveness {
     }
 
     fn answer(&mut self, src: Life, message: Message) {
+        if let Message::PingReq(target, REFUSED_PROBE) = &message {
+            self.note(target.node).refused_peer = Some(self.now);
+        }
         if let Message::PingReq(to, _) | Message::IndirectAck(to, _) = &message
             && !self.forwards(src.node, to.node)
         {

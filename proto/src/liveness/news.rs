@@ -38,7 +38,8 @@ pub(super) struct News {
     challenged: BTreeMap<NodeId, (Life, Duration)>,
     /// The challenged members that the others were not told of yet.
     untold: VecDeque<NodeId>,
-    /// When something was told last.
+    /// When something was told last. A mere repetition does not count, or a verdict would wait behind
+    /// the repetition of its suspicion.
     told: Option<Duration>,
 }
 
@@ -64,8 +65,12 @@ impl News {
     }
 
     fn is_empty(&self) -> bool {
-        let has_news = !self.queued.is_empty() || !self.again.is_empty();
-        !has_news && self.feeds.is_empty() && self.untold.is_empty()
+        self.again.is_empty() && !self.has_fresh()
+    }
+
+    /// Whether anything waits that is no repetition.
+    fn has_fresh(&self) -> bool {
+        !self.queued.is_empty() || !self.feeds.is_empty() || !self.untold.is_empty()
     }
 
     /// Whether only first meetings wait to be told, and there is room for more of them.
@@ -101,7 +106,9 @@ impl Liveness {
     }
 
     pub(super) fn gossip(&mut self) {
-        self.news.told = Some(self.now);
+        if self.news.has_fresh() {
+            self.news.told = Some(self.now);
+        }
         self.tell_news();
         self.tell_challenges();
         for (node, from) in std::mem::take(&mut self.news.feeds) {

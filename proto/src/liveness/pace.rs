@@ -1,8 +1,9 @@
 //! How fast liveness is judged, and why: all durations and bounds of the detector.
 //!
-//! One of its two watchers misses a silent member after 0.25 s in the mean. The member is suspected
+//! One of its two watchers misses a silent member after 0.2 s in the mean. The member is suspected
 //! 0.3 s later and declared down after 0.9 s of suspicion, and all know of it at once.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::codec::CLAIMS_MAX;
@@ -15,6 +16,11 @@ pub(super) const BEAT: Duration = Duration::from_millis(700);
 
 /// How late a beat may come before its sender is asked.
 pub(super) const BEAT_LATE: Duration = Duration::from_millis(40);
+
+/// How long after the beat of the member before it a node sends its own. One watcher notices the death of
+/// the node at the first of these beats, and the other [`BEAT_LATE`] after the second. So these two
+/// moments are at least a quarter of a period apart.
+pub(super) const BEATS_APART: Range<Duration> = Duration::from_millis(135)..Duration::from_millis(485);
 
 /// How often a node visits one of its other kept members. Among 48 members, each pair speaks about
 /// every two and a half minutes.
@@ -62,13 +68,27 @@ pub(super) const SECOND_VERDICT: Duration = Duration::from_millis(100);
 /// rounds of news.
 pub(super) const NEWS_APART: Duration = Duration::from_millis(300);
 
-/// A member whose port refused is asked in private for the first of these times, and then has the
-/// second to object: 0.2 s in all. The first refused packet shows the death about 0.2 s after it.
-///
-/// For silence alone this would be too short, but a busy host does not refuse, it is late. A member
-/// that lives and is accused gets six direct questions and six through others in this time.
-pub(super) const EVIDENCE_PROBE: Duration = Duration::from_millis(70);
-pub(super) const EVIDENCE_SUSPICION: Duration = Duration::from_millis(130);
+/// How long a member has to answer after its port refused. For silence alone these times would be too
+/// short, but a busy host does not refuse, it is late.
+pub(super) struct Grace {
+    /// For so long it is asked in private.
+    pub(super) probe: Duration,
+    /// Then it is suspected, and has so long to object.
+    pub(super) suspicion: Duration,
+}
+
+/// Its port refused only this node: there may be a firewall between the two hosts. A member that lives
+/// gets six direct questions and six through others in these 0.2 s.
+pub(super) const REFUSED_ONE: Grace =
+    Grace { probe: Duration::from_millis(70), suspicion: Duration::from_millis(130) };
+
+/// Its port refused this node and another member. A member that lives gets three direct questions and
+/// six through others in these 0.1 s.
+pub(super) const REFUSED_TWO: Grace =
+    Grace { probe: Duration::from_millis(15), suspicion: Duration::from_millis(85) };
+
+/// For how long it counts that another member was refused.
+pub(super) const REFUSAL_COUNTS: Duration = Duration::from_millis(300);
 
 /// How often a member is asked in private.
 pub(super) const ASK_DOUBTED: Duration = Duration::from_millis(30);

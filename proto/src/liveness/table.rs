@@ -43,6 +43,8 @@ pub(super) struct Note {
     pub(super) tried: Option<(Duration, Tried)>,
     /// The evidence against it, while this node looks into it or until the member is alive again.
     pub(super) doubt: Option<Evidence>,
+    /// When a peer last said that the port of this member refuses it.
+    pub(super) refused_peer: Option<Duration>,
     /// Until when evidence against it is ignored, because it answered in spite of earlier evidence.
     pub(super) trusted_until: Duration,
     /// The first peer that said too early, in the present suspicion, that it is down. It is not noted

@@ -5,6 +5,9 @@
 //! packets in a period. Suresh et al., "Stable and Consistent Membership at Scale with Rapid" (2018),
 //! section 4.1, watch on rings, too.
 //!
+//! Neighbours keep their beats out of step, so that the two watchers of a member do not look at the
+//! same moment.
+//!
 //! Where neighbours die together, each member that is accused makes its watcher ask the next two.
 //! So a gap of any length is found in a logarithmic number of steps.
 //!
@@ -28,6 +31,8 @@ use crate::time::Now;
 pub(super) struct Watch {
     /// The member whose beats are expected.
     expected: Option<NodeId>,
+    /// When a beat of that member came, if one came since the last beat of this node.
+    beat_heard: Option<Duration>,
     /// The members from which a sign of life is awaited: on which side each stands, and how often
     /// it will still be asked.
     awaited: BTreeMap<NodeId, (Side, u8)>,
@@ -95,6 +100,14 @@ impl Liveness {
         [Side::After, Side::Before].into_iter().any(|side| self.watched(side) == Some(node))
     }
 
+    /// If this node watches a member: the member that watches it from the other side.
+    pub(super) fn other_watcher(&self, node: NodeId) -> Option<NodeId> {
+        let side = [Side::After, Side::Before].into_iter().find(|it| self.watched(*it) == Some(node))?;
+        let mut behind = self.table.ring().around(self.table.seat(&node)?, side);
+        let seat = behind.find(|it| *it == self.table.me() || self.table.state(*it) == State::Alive)?;
+        (seat != self.table.me()).then(|| self.table.id(seat))
+    }
+
     /// Sets the alarms of the watch, where the neighbours have changed.
     pub(super) fn keep_watch(&mut self) {
         if self.table.len() > 1 && !self.timers.is_set(Alarm::Beat) {
@@ -123,7 +136,8 @@ impl Liveness {
             self.timers.presume_late(pace::health_at_start(self.table.len()));
         }
         if self.table.len() > 1 {
-            self.timers.set(self.now + pace::BEAT, Alarm::Beat);
+            let due = self.next_beat();
+            self.timers.set(due, Alarm::Beat);
         }
         let (life, incarnation) = (self.life, self.incarnation);
         let beat = Beat { life, incarnation, view: self.table.view(&life), mark: self.watch.mark };
@@ -135,6 +149,18 @@ impl Liveness {
         if self.now >= self.watch.visited + pace::VISIT {
             self.visit(&beat);
         }
+    }
+
+    /// When the next beat is due: after the usual time, or sooner if this node must get out of step with
+    /// the member before it. See [`pace::BEATS_APART`].
+    fn next_beat(&mut self) -> Duration {
+        let in_step = |heard: &Duration| !pace::BEATS_APART.contains(&(self.now - *heard));
+        let Some(heard) = self.watch.beat_heard.take().filter(in_step) else {
+            return self.now + pace::BEAT;
+        };
+        // The time is drawn, or the next member would have to move, too, and so on around the ring for ever.
+        let due = heard + self.rng.random_range(pace::BEATS_APART);
+        if due > self.now { due } else { self.now.max(due + pace::BEAT) }
     }
 
     /// Sends a beat to the kept member with which this node has not spoken for the longest time. The
@@ -216,6 +242,7 @@ impl Liveness {
         let is_expected = self.watch.expected == Some(node);
         // Only a beat tells when the next one is due. Other datagrams would put off the deadline.
         if is_expected {
+            self.watch.beat_heard = Some(self.now);
             self.expect_beat();
         }
         let lasts = !is_expected || std::mem::replace(&mut self.watch.marks, marks) == marks;
