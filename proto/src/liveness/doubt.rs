@@ -78,10 +78,12 @@ impl Liveness {
 
     /// How long a member has to answer whose port refused this node.
     fn grace(&self, node: NodeId) -> Grace {
-        match self.notes.get(&node).and_then(|note| note.refused_peer) {
-            Some(said) if self.now < said + pace::REFUSAL_COUNTS => pace::REFUSED_TWO,
-            _ => pace::REFUSED_ONE,
-        }
+        let Some(note) = self.notes.get(&node) else { return pace::REFUSED_ONE };
+        let is_confirmed =
+            note.refused_peer.is_some_and(|said| self.now < said + pace::REFUSAL_COUNTS);
+        let helpers = note.tried.iter().flat_map(|(_, tried)| &tried.through);
+        let are_near = helpers.filter_map(|it| self.rtt(it)).all(|rtt| rtt <= pace::HELPER_NEAR);
+        if is_confirmed && are_near { pace::REFUSED_TWO } else { pace::REFUSED_ONE }
     }
 
     /// The member answered a question, itself or through another member.
@@ -102,7 +104,8 @@ impl Liveness {
     }
 
     pub(super) fn drop_doubt(&mut self, node: NodeId) {
-        self.note(node).doubt = None;
+        let note = self.note(node);
+        (note.doubt, note.refused_peer) = (None, None);
         self.timers.cancel_all(node, &[Step::AskWatched, Step::AskDoubted, Step::Accuse]);
     }
 

@@ -20,7 +20,11 @@ pub(super) const BEAT_LATE: Duration = Duration::from_millis(40);
 /// How long after the beat of the member before it a node sends its own. One watcher notices the death of
 /// the node at the first of these beats, and the other [`BEAT_LATE`] after the second. So these two
 /// moments are at least a quarter of a period apart.
-pub(super) const BEATS_APART: Range<Duration> = Duration::from_millis(135)..Duration::from_millis(485);
+pub(super) const BEATS_APART: Range<Duration> =
+    Duration::from_millis(135)..Duration::from_millis(485);
+
+/// How often a node beats early to get out of step. A neighbour cannot make it send more beats than this adds.
+pub(super) const SHIFTS: Allowance = Allowance { per_second: 0.1, burst: 16.0 };
 
 /// How often a node visits one of its other kept members. Among 48 members, each pair speaks about
 /// every two and a half minutes.
@@ -86,6 +90,9 @@ pub(super) const REFUSED_ONE: Grace =
 /// six through others in these 0.1 s.
 pub(super) const REFUSED_TWO: Grace =
     Grace { probe: Duration::from_millis(15), suspicion: Duration::from_millis(85) };
+
+/// Up to this round trip, an answer through a helper comes well within [`REFUSED_TWO`].
+pub(super) const HELPER_NEAR: Duration = Duration::from_millis(30);
 
 /// For how long it counts that another member was refused.
 pub(super) const REFUSAL_COUNTS: Duration = Duration::from_millis(300);

@@ -22,6 +22,7 @@ use rand::RngExt;
 use super::codec::{Beat, Message, Wanted};
 use super::timers::{Alarm, Step};
 use super::{Evidence, Liveness, Outputs, State, pace};
+use crate::allowance::Bucket;
 use crate::id::NodeId;
 use crate::overlay::Side;
 use crate::time::Now;
@@ -33,6 +34,8 @@ pub(super) struct Watch {
     expected: Option<NodeId>,
     /// When a beat of that member came, if one came since the last beat of this node.
     beat_heard: Option<Duration>,
+    /// What is left of [`pace::SHIFTS`].
+    shifts: Option<Bucket>,
     /// The members from which a sign of life is awaited: on which side each stands, and how often
     /// it will still be asked.
     awaited: BTreeMap<NodeId, (Side, u8)>,
@@ -102,9 +105,11 @@ impl Liveness {
 
     /// If this node watches a member: the member that watches it from the other side.
     pub(super) fn other_watcher(&self, node: NodeId) -> Option<NodeId> {
-        let side = [Side::After, Side::Before].into_iter().find(|it| self.watched(*it) == Some(node))?;
+        let side =
+            [Side::After, Side::Before].into_iter().find(|it| self.watched(*it) == Some(node))?;
         let mut behind = self.table.ring().around(self.table.seat(&node)?, side);
-        let seat = behind.find(|it| *it == self.table.me() || self.table.state(*it) == State::Alive)?;
+        let seat =
+            behind.find(|it| *it == self.table.me() || self.table.state(*it) == State::Alive)?;
         (seat != self.table.me()).then(|| self.table.id(seat))
     }
 
@@ -155,7 +160,10 @@ impl Liveness {
     /// the member before it. See [`pace::BEATS_APART`].
     fn next_beat(&mut self) -> Duration {
         let in_step = |heard: &Duration| !pace::BEATS_APART.contains(&(self.now - *heard));
-        let Some(heard) = self.watch.beat_heard.take().filter(in_step) else {
+        let shifts = self.watch.shifts.get_or_insert(Bucket::full(pace::SHIFTS, self.now));
+        shifts.refill(pace::SHIFTS, self.now);
+        let Some(heard) = self.watch.beat_heard.take().filter(|it| in_step(it) && shifts.take())
+        else {
             return self.now + pace::BEAT;
         };
         // The time is drawn, or the next member would have to move, too, and so on around the ring for ever.

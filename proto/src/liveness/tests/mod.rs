@@ -1,6 +1,7 @@
 //! What detectors promise under loss, death, stalls and partitions, by seed.
 
 mod network;
+mod refusals;
 mod starting;
 mod verdicts;
 
@@ -64,75 +65,6 @@ fn two_neighbours_that_die_at_once_are_both_down_in_time() {
             |net: &Network| net.survivors_say(7, State::Down) && net.survivors_say(8, State::Down);
         let took = net.until(6 * SECOND, both).expect("down on all");
         assert!(took <= 3_000 * MS, "seed {seed}: {took:?}");
-    }
-}
-
-#[test]
-fn a_refused_port_makes_it_faster() {
-    for seed in 0..20 {
-        let mut net = Network::settled(seed, 10);
-        net.kill(0);
-        net.evidence(1, 0, Evidence::Refused);
-        let is_down = |net: &Network| net.standing(1, 0).state == State::Down;
-        assert_eq!(net.until(SECOND, is_down), Some(200 * MS));
-        let Why::Refused { tried } = net.standing(1, 0).why else { panic!("it was refused") };
-        assert!(tried.probes >= 5 && tried.through.len() >= 3, "{tried:?}");
-    }
-}
-
-/// With four kept members among 32, a random helper rarely keeps the dead one.
-#[test]
-fn where_a_second_member_is_refused_too_the_verdict_takes_half_that_time() {
-    for (nodes, kept_max) in [(3, KEPT_MAX), (10, KEPT_MAX), (32, 4)] {
-        for seed in 0..20 {
-            let mut net = Network::keeping(seed, nodes, kept_max);
-            net.run(20 * SECOND);
-            net.refusing = true;
-            net.kill(0);
-            net.evidence(1, 0, Evidence::Refused);
-            let is_down = |net: &Network| match nodes - 1 <= kept_max {
-                true => net.survivors_say(0, State::Down),
-                false => net.downs > 0,
-            };
-            let took = net.until(SECOND, is_down).expect("it is down");
-            assert!(took <= 120 * MS, "{nodes} nodes, seed {seed}: {took:?}");
-        }
-    }
-}
-
-#[test]
-fn a_member_that_refuses_one_node_may_stand_still_for_a_moment() {
-    for seed in 0..20 {
-        let mut net = Network::settled(seed, 10);
-        net.broken = vec![(0, 1), (1, 0)];
-        net.freeze(0);
-        net.evidence(1, 0, Evidence::Refused);
-        net.run(150 * MS);
-        net.thaw(0);
-        net.run(2 * SECOND);
-        assert_eq!(net.downs, 0, "seed {seed}");
-    }
-}
-
-#[test]
-fn neighbours_beat_out_of_step() {
-    for (nodes, seed) in [2, 3, 10].into_iter().flat_map(|n| (0..20).map(move |seed| (n, seed))) {
-        let mut net = Network::settled(seed, nodes);
-        net.run(60 * SECOND);
-        let mut beats = BTreeMap::new();
-        let end = net.mono + pace::BEAT;
-        while net.step(end) {
-            for sent in net.in_flight.values().filter(|it| it.bytes.first() == Some(&codec::BEAT)) {
-                if sent.to == (sent.from + 1) % nodes {
-                    beats.entry(sent.from).or_insert(net.mono);
-                }
-            }
-        }
-        for node in 0..nodes {
-            let (own, next) = (beats[&node], beats[&((node + 1) % nodes)]);
-            let apart = own.abs_diff(next).min(pace::BEAT - own.abs_diff(next));
-            assert!(apart >= 130 * MS, "{nodes} nodes, seed {seed}: {apart:?}");
-        }
     }
 }
 
