@@ -29,13 +29,18 @@ const BUSY_WAIT_COMMITS: u32 = 48;
 /// long as so many commits take for each member that pushed meanwhile, if that is longer.
 const BUSY_WAIT_COMMITS_PER_NODE: u32 = 16;
 
+/// Where more than twenty members push, a busy node may wait longer than [`WAIT_MAX`]: so long for each of them,
+/// and at most. Each node then gets 40 pushes in a second, from up to 32 members.
+const CROWD_WAIT_PER_NODE: Duration = Duration::from_millis(25);
+const CROWD_WAIT_MAX: Duration = Duration::from_millis(800);
+
 /// A bundle leaves earlier where its node has written nothing for as long as so many commits take.
 const QUIET_COMMITS: u32 = 32;
 
 /// One commit counts for this part of the mean (as in RFC 6298).
 const SMOOTHING: u32 = 8;
 
-/// A bundle leaves at once when it has so many bytes, or as many changes as one signature covers.
+/// A bundle leaves at once when it has so many bytes, or when one signature would not cover another commit.
 const BYTES_MAX: usize = 64 * 1024;
 
 /// The changes that are on this node's disk, and not pushed yet. Times are on the monotonic clock.
@@ -49,7 +54,7 @@ pub struct Bundle {
     written: Duration,
     /// Whether the last push of this node's own changes was of several commits.
     is_busy: bool,
-    /// How long commits lately took.
+    /// How long commits lately took. Invariant: [`WAIT_COMMITS`] of them take at most [`WAIT_MAX`].
     commit: Duration,
     /// Whether the node is about to stop.
     is_stopping: bool,
@@ -60,28 +65,36 @@ struct Waiting {
     changes: Vec<SignedChange>,
     /// Of how many commits they are.
     commits: usize,
+    /// How many changes the largest of these commits has.
+    largest: usize,
+    /// How many bytes they have.
+    bytes: usize,
+    /// Whether one of them must not wait.
+    is_urgent: bool,
     /// When such changes were last pushed.
     pushed: Option<Duration>,
 }
 
 impl Waiting {
-    fn add(&mut self, changes: Vec<SignedChange>) {
+    fn add(&mut self, changes: Vec<SignedChange>, is_urgent: fn(&SignedChange) -> bool) {
         self.commits += usize::from(!changes.is_empty());
+        self.largest = self.largest.max(changes.len());
+        self.bytes += changes.iter().map(SignedChange::size_bytes).sum::<usize>();
+        self.is_urgent |= changes.iter().any(is_urgent);
         self.changes.extend(changes);
     }
 
     fn due(&self, wait: Option<Duration>) -> Option<Duration> {
-        let has_room = self.changes.len() < SIGNED_TOGETHER_MAX
-            && self.changes.iter().map(SignedChange::size_bytes).sum::<usize>() < BYTES_MAX;
-        let due = self.pushed.zip(wait).filter(|_| has_room).map(|(pushed, wait)| pushed + wait);
+        let has_room =
+            self.changes.len() + self.largest <= SIGNED_TOGETHER_MAX && self.bytes < BYTES_MAX;
+        let wait = wait.filter(|_| has_room && !self.is_urgent);
+        let due = self.pushed.zip(wait).map(|(pushed, wait)| pushed + wait);
         (!self.changes.is_empty()).then_some(due.unwrap_or_default())
     }
 
     fn take(&mut self, now: Duration) -> Vec<SignedChange> {
-        if mem::take(&mut self.commits) > 0 {
-            self.pushed = Some(now);
-        }
-        mem::take(&mut self.changes)
+        let pushed = if self.commits > 0 { Some(now) } else { self.pushed };
+        mem::replace(self, Self { pushed, ..Self::default() }).changes
     }
 }
 
@@ -110,23 +123,26 @@ impl Bundle {
         if !own.is_empty() {
             self.written = now;
         }
-        self.own.add(own);
-        self.passed_on.add(passed_on);
+        self.own.add(own, |change| change.path.is_reserved());
+        self.passed_on.add(passed_on, |change| ends_something(change));
     }
 
     /// When the bundle is to leave; none while it is empty. What this node writes into the records
     /// of the Data Center, such as its members, never waits; nor does a removal of a member.
     pub fn due(&self) -> Option<Duration> {
-        let wait = |commits, waits: bool| {
-            (waits && !self.is_stopping).then(|| (self.commit * commits).min(WAIT_MAX))
-        };
-        let is_plain = !self.own.changes.iter().any(|it| it.path.is_reserved());
-        let busy = BUSY_WAIT_COMMITS.max(BUSY_WAIT_COMMITS_PER_NODE * self.company.len() as u32);
-        let commits = if self.is_busy { busy } else { WAIT_COMMITS };
-        let own = self.own.due(wait(commits, !self.company.is_empty() && is_plain));
+        let usual = self.commit * WAIT_COMMITS;
+        let own = if self.is_busy { self.busy_wait() } else { usual };
+        let [own, passed_on] = [own, usual].map(|wait| (!self.is_stopping).then_some(wait));
+        let own = self.own.due(own.filter(|_| !self.company.is_empty()));
         let own = own.map(|due| due.min(self.written + self.commit * QUIET_COMMITS));
-        let ends = self.passed_on.changes.iter().any(|it| ends_something(it));
-        own.into_iter().chain(self.passed_on.due(wait(WAIT_COMMITS, !ends))).min()
+        own.into_iter().chain(self.passed_on.due(passed_on)).min()
+    }
+
+    /// How long the changes of a busy node wait after its last push.
+    fn busy_wait(&self) -> Duration {
+        let company = self.company.len() as u32;
+        let commits = BUSY_WAIT_COMMITS.max(BUSY_WAIT_COMMITS_PER_NODE * company);
+        (self.commit * commits).min((CROWD_WAIT_PER_NODE * company).clamp(WAIT_MAX, CROWD_WAIT_MAX))
     }
 
     /// The changes to be pushed now. `key` is that of this node.
@@ -202,11 +218,36 @@ mod tests {
 
     #[test]
     fn a_write_waits_longer_only_while_pushes_are_of_several_commits_and_the_more_nodes_write() {
-        let due = |commits, company| after_a_push(commits, company, WAIT_MAX).due().unwrap();
+        let due = |commits, company| after_a_push(commits, company, CROWD_WAIT_MAX).due().unwrap();
         assert_eq!([due(1, 1), due(1, 31)], [WAIT_COMMITS * MS; 2]);
         assert_eq!(due(2, 1), BUSY_WAIT_COMMITS * MS);
         assert_eq!(due(2, 9), 9 * BUSY_WAIT_COMMITS_PER_NODE * MS);
-        assert_eq!(due(2, 100), WAIT_MAX);
+        assert_eq!(due(2, 100), CROWD_WAIT_MAX);
+    }
+
+    #[test]
+    fn on_a_slow_disk_a_write_waits_more_than_half_a_second_only_where_many_nodes_push() {
+        let due = |company| {
+            let mut bundle = after_a_push(2, company, MS);
+            (0..SMOOTHING).for_each(|_| bundle.note_commit(Duration::from_secs(9)));
+            bundle.due().unwrap()
+        };
+        assert_eq!([1, 20, 24, 100].map(due), [500, 500, 600, 800].map(|ms| ms * MS));
+    }
+
+    /// A bundle used to leave with a few changes too many, and all members checked a second signature for these.
+    #[test]
+    fn a_full_bundle_has_one_signature() {
+        let mut bundle = after_a_push(2, 9, MS);
+        bundle.take(&key(), MS);
+        bundle.note_company(NodeId([2; 32]));
+        for commit in written(2 * SIGNED_TOGETHER_MAX).chunks(3) {
+            if bundle.due().is_none_or(|due| due > MS) {
+                bundle.add(key().node_id(), commit.to_vec(), MS);
+            }
+        }
+        let signed_with = Vec::from_iter(bundle.take(&key(), MS).iter().map(|it| it.bytes()[1]));
+        assert_eq!(signed_with, [63; 63]);
     }
 
     #[test]
