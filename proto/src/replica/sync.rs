@@ -55,6 +55,9 @@ pub const FANOUT: usize = 5;
 /// From how many missing changes on a node is far behind.
 const MANY: u64 = 1000;
 
+/// By how many changes two nodes may differ, so that these leave most parts the same.
+const NEAR_MAX: u64 = super::PARTS as u64 / 8;
+
 /// One frame of an anti-entropy session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SyncFrame {
@@ -192,15 +195,21 @@ impl Have {
 
     /// Whether this side lacks [many](MANY) changes that the other side has seen.
     pub fn is_far_behind(&self, other: &Self) -> bool {
-        let lacking =
-            other.vector.iter().map(|(writer, seq)| seq.saturating_sub(self.vector.seen(writer)));
-        lacking.fold(0, u64::saturating_add) >= MANY
+        self.lacking(other) >= MANY
     }
 
-    /// Whether this side sends the changes of the parts that differ. Where one side is far behind, all parts differ, so
-    /// it seldom does. It cannot be never: a member can keep two others far apart for good.
+    /// How many changes this side lacks that the other side has seen.
+    fn lacking(&self, other: &Self) -> u64 {
+        let lacking =
+            other.vector.iter().map(|(writer, seq)| seq.saturating_sub(self.vector.seen(writer)));
+        lacking.fold(0, u64::saturating_add)
+    }
+
+    /// Whether this side sends the changes of the parts that differ. Each change that is still on its way makes
+    /// a part differ. With hundreds of them it would send most of the store, so it seldom does then. It cannot be
+    /// never: a member can keep two others apart for good.
     pub fn repairs_parts(&self, other: &Self) -> bool {
-        let is_near = !self.is_far_behind(other) && !other.is_far_behind(self);
+        let is_near = self.lacking(other).max(other.lacking(self)) <= NEAR_MAX;
         is_near || self.salt_with(other).is_multiple_of(64)
     }
 
@@ -362,18 +371,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_seldom_repaired_where_either_side_is_far_behind() {
+    fn parts_are_seldom_repaired_while_many_changes_are_on_their_way() {
         let have = |seq| {
             let vector = vec![(Writer { node: NodeId([9; 32]), incarnation: 1 }, seq)].into();
             Have { vector, floor: FloorMark::default(), contents: 0, salt: 0 }
         };
-        let (behind, near, far) = (have(10), have(9 + MANY), have(10 + MANY));
+        let (behind, near, busy, far) = (have(10), have(10 + NEAR_MAX), have(300), have(10 + MANY));
         assert!(behind.is_far_behind(&far) && !far.is_far_behind(&behind));
         let repairs = |ours: &Have, theirs: &Have| {
             let drawn = (0..640).map(|salt| Have { salt, ..ours.clone() });
             drawn.filter(|ours| ours.compares_with(theirs) && ours.repairs_parts(theirs)).count()
         };
         assert_eq!([repairs(&behind, &near), repairs(&near, &behind)], [80, 80]);
+        assert_eq!([repairs(&behind, &busy), repairs(&busy, &behind)], [10, 10]);
         assert_eq!([repairs(&behind, &far), repairs(&far, &behind)], [10, 10]);
     }
 
