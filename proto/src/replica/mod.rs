@@ -833,11 +833,15 @@ impl Replica {
     /// and stays there if the one before it is lost with its writer. Nor does it tell whether a member
     /// left out changes that it should have sent, or whether a writer gave one number to two changes.
     pub fn digest(&self) -> String {
-        let above = self.log.iter().flat_map(|(writer, log)| {
-            let dots = log.range(self.durable.seen(writer).saturating_add(1)..);
-            dots.map(|(seq, _)| Dot { writer: *writer, seq: *seq })
-        });
-        let above: Vec<Dot> = above.filter(|dot| !self.undurable.contains(dot)).collect();
+        let mut above = Vec::new();
+        for (writer, log) in &self.log {
+            let seen = self.durable.seen(writer);
+            // Nearly always nothing is above, and the end of the log tells that without a search.
+            let latest = log.keys().rev().take_while(|seq| **seq > seen);
+            let dots = latest.map(|seq| Dot { writer: *writer, seq: *seq });
+            above.extend(dots.filter(|dot| !self.undurable.contains(dot)));
+        }
+        above.sort_unstable();
         digest(&(self.stored_floor.mark(), &self.durable, above, self.contents))
     }
 

@@ -36,7 +36,9 @@ impl<T: Clone> Recent<T> {
         is_it: impl Fn(&T) -> bool,
         new: impl FnOnce() -> Result<T, E>,
     ) -> Result<T, E> {
-        if let Some(known) = self.values.iter().find(|value| is_it(value)) {
+        // The newest value is the likeliest one.
+        let (newer, older) = self.values.split_at(self.oldest);
+        if let Some(known) = older.iter().chain(newer).rfind(|value| is_it(value)) {
             return Ok(known.clone());
         }
         let new = new()?;

@@ -5,10 +5,13 @@
 //! host whose disk is rolled back writes under a new incarnation, so it can never reuse a sequence
 //! number that others have seen under the old one.
 
+use std::cell::RefCell;
+use std::convert::Infallible;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::recent::Recent;
 use super::small_map::{Iter, SmallMap};
 use crate::codec;
 use crate::hash::sha256;
@@ -29,11 +32,19 @@ pub struct Writer {
     pub incarnation: u64,
 }
 
+thread_local! {
+    /// A mark takes a hash, and one merge asks several times for that of the same writer.
+    static MARKS: RefCell<Recent<(Writer, u64)>> = const { RefCell::new(Recent::new()) };
+}
+
 impl Writer {
     /// Eight bytes that stand for the writer where it writes no more. No other writer can be made
     /// to have the same ones.
     pub(super) fn mark(&self) -> u64 {
-        u64::from_be_bytes(hash(self))
+        let new = || Ok::<_, Infallible>((*self, u64::from_be_bytes(hash(self))));
+        let Ok((_, mark)) =
+            MARKS.with_borrow_mut(|marks| marks.find_or(|(known, _)| known == self, new));
+        mark
     }
 }
 
