@@ -3,7 +3,6 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::iter::from_fn;
 use std::path::Path as File;
 use std::ptr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -143,12 +142,10 @@ impl Consumers {
         let (mut failing, mut units) = (BTreeSet::new(), self.units.changes());
         let mut due = Due { all: true, ..Due::default() };
         loop {
-            let touches =
-                |section: &&str| due.all || due.paths.iter().any(|path| path.begins_with(section));
-            if touches(&notify::SECTION) {
+            if due.touches(notify::SECTION) {
                 routes.notify_one();
             }
-            if DESCRIBING.iter().chain([&STORAGES]).any(touches)
+            if DESCRIBING.iter().chain([&STORAGES]).any(|section| due.touches(section))
                 && self.renew(&ground).await.is_none()
             {
                 return;
@@ -174,7 +171,7 @@ impl Consumers {
             }
             if due.all || taken < feed.count() {
                 sleep(GATHER).await;
-                from_fn(|| feed.after(&mut taken)).for_each(|next| due.take(next));
+                due.catch_up(feed, &mut taken);
             }
         }
     }

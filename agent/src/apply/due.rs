@@ -1,6 +1,7 @@
 //! What is to be looked at next, and the look at the settings.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::time::Duration;
 
 use peerage_proto::replica::{Path, Replica, SignedChange};
@@ -9,7 +10,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
 use super::sheet::Sheet;
-use crate::feed::Next;
+use crate::feed::{Feed, Next};
 use crate::membership::Membership;
 use crate::replica::WriteFailure;
 
@@ -33,6 +34,17 @@ impl Due {
             Next::Thing(numbered) => drop(self.paths.insert(numbered.thing.path.clone())),
             Next::Gap(_) => self.all = true,
         }
+    }
+
+    /// Takes all changes after the count `at`, as [`Feed::catch_up`].
+    pub(super) fn catch_up(&mut self, feed: &Feed<SignedChange>, at: &mut u64) {
+        self.all |= !feed.catch_up(at, |change| self.paths.extend([change.path.clone()]));
+    }
+
+    /// Whether a document may have changed whose path begins with the name of this section.
+    pub(super) fn touches(&self, section: &str) -> bool {
+        let mut from = self.paths.range::<str, _>((Bound::Included(section), Bound::Unbounded));
+        self.all || from.next().is_some_and(|path| path.begins_with(section))
     }
 
     pub(super) fn is_empty(&self) -> bool {

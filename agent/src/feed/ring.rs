@@ -251,8 +251,18 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         self.ring.lock().unwrap_or_else(PoisonError::into_inner).oldest()
     }
 
+    /// Shows `look` all things after the [count](Self::count) `at`, and moves `at` behind them. Answers
+    /// `false` where the ring did not hold all of them any more. The feed is locked meanwhile.
+    pub fn catch_up(&self, at: &mut u64, mut look: impl FnMut(&T)) -> bool {
+        let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = std::mem::replace(at, ring.next - 1);
+        let first = ring.things.partition_point(|(number, _, _)| *number <= before);
+        ring.things.range(first..).for_each(|(_, _, thing)| look(thing));
+        ring.oldest() <= before + 1
+    }
+
     /// Returns what comes next after the [count](Self::count) `at`, and moves `at` on; `None` where nothing came yet.
-    pub fn after(&self, at: &mut u64) -> Option<Next<T>> {
+    fn after(&self, at: &mut u64) -> Option<Next<T>> {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         if *at + 1 >= ring.next {
             return None;
@@ -321,6 +331,17 @@ mod tests {
             assert_eq!(numbers(feed.follow(Some("7-1"), false).unwrap()).await, [2, 3]);
         }
         assert_eq!(*made.lock().unwrap(), [2, 3]);
+    }
+
+    #[test]
+    fn catching_up_shows_each_thing_once_and_tells_of_a_gap() {
+        let (feed, mut at, mut seen) = (Feed::new(7, |_| RING_BYTES_MAX / 2), 0, Vec::new());
+        let whole = [&[][..], &[1], &[2, 3], &[4, 5, 6], &[]].map(|things| {
+            things.iter().for_each(|n| feed.tell(*n, 0));
+            feed.catch_up(&mut at, |n| seen.push(*n))
+        });
+        assert_eq!(whole, [true, true, true, false, true]);
+        assert_eq!(seen, [1, 2, 3, 5, 6]);
     }
 
     #[tokio::test]

@@ -45,7 +45,7 @@ pub fn router(agent: Agent, pages: Router, shutdown: CancellationToken) -> Route
     let live = get(live::live).with_state((agent.clone(), streams.clone()));
     let pages = pages.route(live::PATH, live);
     let sign_in = agent.sign_in().clone();
-    let front = Front { agent: agent.clone(), means: Means { room, streams } };
+    let front = Arc::new(Front { agent: agent.clone(), means: Means { room, streams } });
     let mut router = pages;
     macro_rules! routes {
         ($($operation:ty),*) => { $(router = front.route::<$operation>(router);)* };
@@ -59,7 +59,6 @@ pub fn router(agent: Agent, pages: Router, shutdown: CancellationToken) -> Route
 }
 
 /// Where requests are answered.
-#[derive(Clone)]
 struct Front {
     agent: Agent,
     means: Means,
@@ -67,7 +66,7 @@ struct Front {
 
 impl Front {
     /// The routes with one more, to this operation.
-    fn route<O: Operation<Answer: Tell>>(&self, router: Router) -> Router
+    fn route<O: Operation<Answer: Tell>>(self: &Arc<Self>, router: Router) -> Router
     where
         Agent: Serve<O>,
     {

@@ -55,7 +55,8 @@ impl Outlet for Commits {
         match settings().count() {
             0 => return,
             1..=HAPPENINGS_MAX => {
-                let happenings = settings().map(|change| happening(change, &views.roster));
+                let by_node = changes.chunk_by(|a, b| a.dot.writer.node == b.dot.writer.node);
+                let happenings = by_node.flat_map(|changes| happenings(changes, &views.roster));
                 self.happenings.hold_all(happenings, at_ms);
             }
             _ => {
@@ -74,12 +75,13 @@ impl Outlet for Commits {
     }
 }
 
-/// The event of a change. On most nodes nobody reads it, so a small change is put into words only for a
-/// reader.
-fn happening(change: &SignedChange, roster: &Roster) -> Held<Happening> {
-    let (change, on) = (change.clone(), roster.name_of(&change.dot.writer.node));
-    match change.size_bytes() <= LAZY_BYTES_MAX {
-        true => Held::lazy(move || Happening::of_change(&change, on)),
-        false => Held::Made(Happening::of_change(&change, on)),
-    }
+/// The events of the settings among these changes, which one node wrote. On most nodes nobody reads them, so a
+/// small change is put into words only for a reader.
+fn happenings(changes: &[SignedChange], roster: &Roster) -> impl Iterator<Item = Held<Happening>> {
+    let on: Arc<str> = roster.name_of(&changes[0].dot.writer.node).into();
+    changes.iter().filter(|change| !change.path.is_reserved()).cloned().map(move |change| {
+        let (is_small, on) = (change.size_bytes() <= LAZY_BYTES_MAX, on.clone());
+        let make = move || Happening::of_change(&change, on.to_string());
+        if is_small { Held::lazy(make) } else { Held::Made(make()) }
+    })
 }

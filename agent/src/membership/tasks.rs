@@ -20,10 +20,8 @@ pub(super) struct Tasks {
 impl Tasks {
     /// Runs a task for as long as the membership goes on.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.stop.clone();
-        self.tracker.spawn(async move {
-            stop.run_until_cancelled_owned(task).await;
-        });
+        // Each future that wraps the task would hold a copy of it.
+        self.tracker.spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
     }
 
     /// Ends all tasks, and waits for them, up to [`STOP_TIMEOUT`].
