@@ -1,9 +1,9 @@
 //! Telling others: news, tables for members that ask, and challenges.
 //!
 //! A node passes on whatever changes its table, over kept connections. A few news go to many
-//! members, twice, since a verdict depends on them. Many news at once, as after a cold start, go to
-//! three members, once, and so does the news that a member was first met. What is lost shows in
-//! the beats, and a table repairs it.
+//! members, twice, since a verdict depends on them; among hundreds of members a verdict goes to all
+//! kept ones. Many news at once, as after a cold start, go to three members, once, and so does the
+//! news that a member was first met. What is lost shows in the beats, and a table repairs it.
 //!
 //! A table may say that a member is down which is alive here: its sender may have been cut off. That
 //! is no reason to suspect the member. This node passes the claim on as a *challenge* instead. If
@@ -21,7 +21,7 @@ use super::table::Table;
 use super::timers::Alarm;
 use super::{Evidence, Liveness, State, pace};
 use crate::id::NodeId;
-use crate::overlay::{Seat, Side};
+use crate::overlay::{KEPT_MAX, Seat, Side};
 
 /// What waits to be told.
 #[derive(Debug, Default)]
@@ -127,6 +127,7 @@ impl Liveness {
         let is_few = seats.len() <= CLAIMS_MAX;
         let is_told_again = is_few && self.news.is_pressing;
         let is_told_to_many = is_few && (self.news.is_pressing || !self.news.again.is_empty());
+        let has_verdict = seats.iter().any(|seat| self.table.state(*seat) == State::Down);
         self.news.is_pressing &= !self.news.queued.is_empty();
         let again =
             seats.iter().filter(|_| is_told_again).map(|seat| self.table.id(*seat)).collect();
@@ -138,7 +139,11 @@ impl Liveness {
             false => self.table.claim(seat).filter(|claim| claim.state != State::Left),
         };
         let claims: Vec<Claim> = seats.into_iter().filter_map(claim).collect();
-        let fanout = if is_told_to_many { pace::FANOUT_OF_FEW } else { pace::FANOUT_OF_MANY };
+        let fanout = match is_told_to_many {
+            true if has_verdict && self.table.len() > pace::VERDICT_TO_ALL_BEYOND => KEPT_MAX,
+            true => pace::FANOUT_OF_FEW,
+            false => pace::FANOUT_OF_MANY,
+        };
         let relays = self.overlay.kept().relays(fanout, &mut self.rng);
         self.tell(&relays, &Message::Gossip, &claims);
     }

@@ -68,6 +68,22 @@ pub(super) const OBJECTION: Duration = Duration::from_millis(70);
 /// rounds of news.
 pub(super) const SECOND_VERDICT: Duration = Duration::from_millis(100);
 
+/// A verdict begins at the 16 nodes that keep the member, and every other node needs it from two peers.
+/// The more members there are, the less often two of these 16 tell the same node (Janson et al.,
+/// "Bootstrap percolation on the random graph", 2012). So among more than so many members, a verdict is
+/// told to all kept members.
+pub(super) const VERDICT_TO_ALL_BEYOND: usize = 400;
+
+/// Among more than so many members even that seldom brings a second verdict. A node then waits less than
+/// one round of news, so that it has evidence of its own when the peer repeats the verdict.
+const SECOND_VERDICT_RARE_BEYOND: usize = 3_000;
+const SECOND_VERDICT_RARE: Duration = Duration::from_millis(25);
+
+/// How long a node waits for a second verdict among so many members.
+pub(super) fn second_verdict(members: usize) -> Duration {
+    if members > SECOND_VERDICT_RARE_BEYOND { SECOND_VERDICT_RARE } else { SECOND_VERDICT }
+}
+
 /// How much later than the verdict on a member the suspicion may reach a node: both spread in a few
 /// rounds of news.
 pub(super) const NEWS_APART: Duration = Duration::from_millis(300);
@@ -216,8 +232,6 @@ pub(super) const FORWARDS: Allowance = Allowance { per_second: 1.0, burst: 32.0 
 /// How many members that were asked to try are named.
 pub(super) const HELPERS_NAMED_MAX: usize = 6;
 
-/// How long a suspect has to object, among so many members: 0.9 s up to 1,000, and 1.2 s at 10,000.
-/// Its accuser tells it directly, so the time hardly depends on how news spread.
-pub(super) fn suspicion(members: usize) -> Duration {
-    Duration::from_millis(300).mul_f64((members as f64).log10().max(3.0))
-}
+/// How long a suspect has to object. Its accuser tells it directly, so the time does not depend on the
+/// number of members.
+pub(super) const SUSPICION: Duration = Duration::from_millis(900);

@@ -1,4 +1,4 @@
-//! One detector among hundreds of members, which start one after the other.
+//! One detector among hundreds of members: they start one after the other, and one of them dies.
 
 use super::*;
 use crate::liveness::codec::Wanted;
@@ -49,9 +49,12 @@ impl Starter {
 
     /// A member speaks, in its start with this number.
     fn hear(&mut self, number: u16, boot: u64) {
-        let src = Life { node: member(number), boot, renewal: 0 };
-        let (dst, message) = (self.core.life, Message::Feed);
-        let bytes = Datagram { src, incarnation: 0, dst, message, claims: Vec::new() }.encode();
+        self.hear_message(number, boot, Message::Feed, Vec::new());
+    }
+
+    fn hear_message(&mut self, number: u16, boot: u64, message: Message, claims: Vec<Claim>) {
+        let (src, dst) = (Life { node: member(number), boot, renewal: 0 }, self.core.life);
+        let bytes = Datagram { src, incarnation: 0, dst, message, claims }.encode();
         let outputs = self.core.heard(self.now, src.node, &bytes).expect("it is a member");
         self.take(outputs);
     }
@@ -62,6 +65,23 @@ impl Starter {
             self.hear(number, 1);
             self.run(pause);
         }
+    }
+
+    /// A detector that has met all of so many members, and a member that it does not keep.
+    fn among(members: u16) -> (Self, NodeId) {
+        let mut it = Self::new();
+        it.roster(members);
+        it.meet(1..members, Duration::ZERO);
+        it.run(SECOND);
+        it.sent.clear();
+        let other = (members / 2..).map(member).find(|node| !it.core.kept().has(node));
+        (it, other.expect("it keeps few"))
+    }
+
+    /// The member with this number says that a node is down.
+    fn hear_verdict(&mut self, number: u16, node: NodeId) {
+        let verdict = self.core.claim(&node).expect("it was met").but(State::Down);
+        self.hear_message(number, 1, Message::Gossip, vec![verdict]);
     }
 
     fn given_up(&self) -> usize {
@@ -145,4 +165,36 @@ fn a_node_that_has_met_most_members_asks_for_each_of_the_others_by_name() {
         }
     }
     assert_eq!(named, (200..MEMBERS).map(member).collect());
+}
+
+/// Among 3,000, a verdict that went to eight peers died out, and half of all nodes dialled the dead agent.
+#[test]
+fn among_more_than_400_members_a_verdict_is_told_to_all_kept_ones_and_repeated_to_some() {
+    let told = |members| {
+        let (mut node, victim) = Starter::among(members);
+        node.hear_verdict(1, victim);
+        node.run(pace::SECOND_VERDICT - MS);
+        node.sent.clear();
+        node.hear_verdict(2, victim);
+        let kept = node.core.kept().alive.len();
+        let rounds = [Duration::ZERO, pace::GOSSIP].map(|time| {
+            node.run(time);
+            node.sent.drain(..).filter(|(.., message)| *message == Message::Gossip).count()
+        });
+        (rounds, kept)
+    };
+    assert_eq!(told(400).0, [pace::FANOUT_OF_FEW; 2]);
+    let (rounds, kept) = told(401);
+    assert!(kept > pace::FANOUT_OF_FEW && rounds == [kept, pace::FANOUT_OF_FEW], "{rounds:?}");
+}
+
+#[test]
+fn among_thousands_a_node_tries_a_member_before_the_one_verdict_is_repeated() {
+    let tries = |members| {
+        let (mut node, victim) = Starter::among(members);
+        node.hear_verdict(1, victim);
+        node.run(pace::GOSSIP - MS);
+        node.sent.iter().any(|(_, to, _)| *to == victim)
+    };
+    assert_eq!([3_000, 3_001].map(tries), [false, true]);
 }
