@@ -50,6 +50,9 @@ pub struct Bundle {
     passed_on: Waiting,
     /// The members that pushed changes since this node pushed its own. Bounded by the roster.
     company: BTreeSet<NodeId>,
+    /// How many members had pushed while the last bundle of a busy node waited. They bundle, too, so their
+    /// next pushes may be far off.
+    company_before: usize,
     /// When this node's latest change was added.
     written: Duration,
     /// Whether the last push of this node's own changes was of several commits.
@@ -133,14 +136,19 @@ impl Bundle {
         let usual = self.commit * WAIT_COMMITS;
         let own = if self.is_busy { self.busy_wait() } else { usual };
         let [own, passed_on] = [own, usual].map(|wait| (!self.is_stopping).then_some(wait));
-        let own = self.own.due(own.filter(|_| !self.company.is_empty()));
+        let own = self.own.due(own.filter(|_| self.company() > 0));
         let own = own.map(|due| due.min(self.written + self.commit * QUIET_COMMITS));
         own.into_iter().chain(self.passed_on.due(passed_on)).min()
     }
 
+    /// How many other members push at this time.
+    fn company(&self) -> u32 {
+        self.company.len().max(self.company_before) as u32
+    }
+
     /// How long the changes of a busy node wait after its last push.
     fn busy_wait(&self) -> Duration {
-        let company = self.company.len() as u32;
+        let company = self.company();
         let commits = BUSY_WAIT_COMMITS.max(BUSY_WAIT_COMMITS_PER_NODE * company);
         (self.commit * commits).min((CROWD_WAIT_PER_NODE * company).clamp(WAIT_MAX, CROWD_WAIT_MAX))
     }
@@ -149,8 +157,9 @@ impl Bundle {
     pub(super) fn take(&mut self, key: &Keypair, now: Duration) -> Vec<SignedChange> {
         let (commits, mut own) = (self.own.commits, self.own.take(now));
         if commits > 0 {
-            self.company.clear();
             self.is_busy = commits > 1;
+            let company = mem::take(&mut self.company).len();
+            self.company_before = if self.is_busy { company } else { 0 };
         }
         if commits > 1 {
             own = signed_anew(&own, key);
@@ -167,6 +176,7 @@ mod tests {
     use crate::time::Now;
 
     const MS: Duration = Duration::from_millis(1);
+    const SECOND: Duration = Duration::from_secs(1);
 
     fn key() -> Keypair {
         Keypair::from_seed([1; 32])
@@ -223,6 +233,21 @@ mod tests {
         assert_eq!(due(2, 1), BUSY_WAIT_COMMITS * MS);
         assert_eq!(due(2, 9), 9 * BUSY_WAIT_COMMITS_PER_NODE * MS);
         assert_eq!(due(2, 100), CROWD_WAIT_MAX);
+    }
+
+    /// The next commit after a bundle was pushed alone whenever no other bundle had come in between, and the
+    /// waits began anew from the shortest one.
+    #[test]
+    fn a_busy_node_goes_on_waiting_until_nobody_has_pushed_during_a_whole_bundle() {
+        let (mut bundle, changes) = (after_a_push(2, 9, MS), written(2));
+        let mut next_wait = || {
+            bundle.add(key().node_id(), changes[..1].to_vec(), SECOND);
+            bundle.take(&key(), SECOND);
+            bundle.add(key().node_id(), changes[1..].to_vec(), 2 * SECOND);
+            bundle.due().unwrap().saturating_sub(SECOND)
+        };
+        assert_eq!(next_wait(), 9 * BUSY_WAIT_COMMITS_PER_NODE * MS);
+        assert_eq!(next_wait(), Duration::ZERO);
     }
 
     #[test]
