@@ -151,7 +151,6 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     /// What is to be done next. Changes that have waited too long by now for the rest of their
     /// commit are told without it.
     async fn next(&mut self, gathered: &mut Vec<Request>) -> Option<Next<Deferred>> {
-        self.push_what_is_due();
         self.linger(gathered).await;
         self.pacing.begin(self.clock.now().mono);
         let overdue = self.desk.tell_overdue(self.clock.now());
@@ -162,23 +161,27 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         self.desk.proceed()
     }
 
-    /// Tells watchers what need not wait for the disk, and decides on more requests while the commit may wait.
+    /// Pushes what is due, tells watchers what need not wait for the disk, and decides on more requests while
+    /// the commit may wait.
     async fn linger(&mut self, gathered: &mut Vec<Request>) {
         let since = self.clock.now().mono;
         loop {
+            self.push_what_is_due();
             let early = self.desk.tell_early();
             if !early.is_empty() {
                 self.outlet.tell(&early);
                 self.early.extend(early);
             }
             let until = self.pacing.until(since, self.desk.is_silent());
-            let (wait, room) = (until.saturating_sub(self.clock.now().mono), self.desk.room());
-            if wait.is_zero() || room == 0 {
+            let (now, room) = (self.clock.now().mono, self.desk.room());
+            if until <= now || room == 0 {
                 return;
             }
+            let wait = self.bundle.0.due().map_or(until, |due| due.min(until)).saturating_sub(now);
             match timeout(wait, self.requests.recv_many(gathered, room)).await {
-                Ok(1..) => self.decide(gathered),
-                _ => return,
+                Ok(0) => return,
+                Ok(_) => self.decide(gathered),
+                Err(_) => {}
             }
         }
     }

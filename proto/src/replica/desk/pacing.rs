@@ -9,6 +9,12 @@ use std::time::Duration;
 /// How long changes of other nodes may stay off the disk. Their writers have them on theirs.
 const MERGES_WAIT: Duration = Duration::from_millis(10);
 
+/// The same for a node that writes itself: its next write is likely to take them along.
+const MERGES_WAIT_FOR_WRITE: Duration = Duration::from_millis(50);
+
+/// A node counts as one that writes if its last two commits of writes ended within this time.
+const WRITING: Duration = Duration::from_millis(250);
+
 /// How long a write waits for other writers: so many times as long as the last commit took, and at most.
 const WRITERS_WAIT_COMMITS: u32 = 3;
 const WRITERS_WAIT_MAX: Duration = Duration::from_millis(10);
@@ -24,6 +30,8 @@ pub struct Pacing {
     running: (usize, Duration),
     /// How many writers are expected, and until when.
     expected: (usize, Duration),
+    /// When the last two commits of writes ended, the earlier one first.
+    written: [Option<Duration>; 2],
 }
 
 impl Pacing {
@@ -39,8 +47,10 @@ impl Pacing {
 
     /// Until when the next commit waits, which could have begun `since` then.
     pub fn until(&self, since: Duration, is_silent: bool) -> Duration {
+        let is_writing = self.written[0].is_some_and(|written| since < written + WRITING);
         match self.writes {
             _ if self.is_urgent => since,
+            0 if is_silent && is_writing => since + MERGES_WAIT_FOR_WRITE,
             0 if is_silent => since + MERGES_WAIT,
             writes if (1..self.expected.0).contains(&writes) => self.expected.1,
             _ => since,
@@ -58,6 +68,7 @@ impl Pacing {
         if writes > 0 {
             let wait = (took * WRITERS_WAIT_COMMITS).min(WRITERS_WAIT_MAX);
             self.expected = (writes + self.writes, now + wait);
+            self.written = [self.written[1], Some(now)];
         }
         took
     }
@@ -87,5 +98,19 @@ mod tests {
         assert_eq!([true, false].map(|it| pacing.until(MS, it)), [MS + MERGES_WAIT, MS]);
         pacing.hurry();
         assert_eq!(pacing.until(MS, true), MS);
+    }
+
+    #[test]
+    fn changes_of_others_wait_longer_only_while_this_node_writes_again_and_again() {
+        let mut pacing = Pacing::default();
+        let mut wait_after_write = |at: Duration| {
+            pacing.write();
+            pacing.begin(at);
+            pacing.end(at);
+            [at, at + WRITING].map(|since| pacing.until(since, true) - since)
+        };
+        assert_eq!(wait_after_write(MS), [MERGES_WAIT; 2]);
+        assert_eq!(wait_after_write(90 * MS), [MERGES_WAIT_FOR_WRITE, MERGES_WAIT]);
+        assert_eq!(wait_after_write(900 * MS), [MERGES_WAIT; 2]);
     }
 }
