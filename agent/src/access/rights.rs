@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use peerage_proto::access::{Host, Policy};
+use peerage_proto::access::{Caller, Host, Policy};
 
 use crate::node::Node;
 
@@ -61,11 +61,24 @@ impl Rights {
 
     /// The policy as it stands now.
     pub fn policy(&self) -> Policy {
+        self.policy_with(self.users.now())
+    }
+
+    /// The policy as it stands now, to decide what this one caller may do. It looks at the host's file of
+    /// groups only where that file can change the decision.
+    pub fn policy_for(&self, caller: &Caller) -> Policy {
+        match caller {
+            Caller::Process(process) if process.uid != 0 => self.policy(),
+            _ => self.policy_with(self.users.last()),
+        }
+    }
+
+    fn policy_with(&self, host: Arc<Host>) -> Policy {
         let membership = self.node.membership();
         let views = membership.map(|membership| membership.replica.views().borrow().clone());
         let (roster, access) = views.map(|views| (views.roster, views.access)).unwrap_or_default();
         let (me, now_ms) = (self.node.id(), self.node.now().wall_ms);
-        Policy { host: self.users.now(), me, roster, access, now_ms }
+        Policy { host, me, roster, access, now_ms }
     }
 }
 
@@ -90,6 +103,14 @@ impl HostUsers {
                 host
             }
         }
+    }
+
+    /// How the users were told apart when the host's file was last read.
+    fn last(&self) -> Arc<Host> {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let host = known.as_ref().map(|known| known.host.clone());
+        drop(known);
+        host.unwrap_or_else(|| self.now())
     }
 
     fn read(&self) -> Host {

@@ -217,7 +217,7 @@ fn as_of(
 
 impl Serve<SetFields> for Agent {
     async fn serve(&self, caller: &Caller, request: SetFields) -> Answer<WriteOutcome> {
-        set(&self.node, self.sign_in.rights().policy(), caller, request).await
+        set(&self.node, self.sign_in.rights().policy_for(caller), caller, request).await
     }
 }
 

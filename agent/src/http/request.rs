@@ -77,7 +77,7 @@ pub(super) async fn receive<O: Operation>(
         ApiError::new(ErrorCode::BadRequest, format!("the request is not right: {error}"))
             .hint(usage(outline))
     })?;
-    api::admit_operation(&sign_in.rights().policy(), &by.caller, &operation)?;
+    api::admit_operation(&sign_in.rights().policy_for(&by.caller), &by.caller, &operation)?;
     Ok(Received { by, operation, body })
 }
 
@@ -94,7 +94,8 @@ async fn fields(
         return Err(ApiError::new(ErrorCode::Internal, "a connection came without its caller"));
     };
     let caller = signed_in(&asking)?;
-    api::admit(&sign_in.rights().policy(), &caller, outline.verb.on(Resource::Anywhere))?;
+    let anywhere = outline.verb.on(Resource::Anywhere);
+    api::admit(&sign_in.rights().policy_for(&caller), &caller, anywhere)?;
     let from_url = url_fields(&mut parts).await?;
     let (mut fields, mut place) = (Map::new(), None);
     if outline.method.has_body() {
