@@ -25,7 +25,7 @@ use peerage_tests::table::Table;
 use peerage_tests::{Agent, Fleet, binary};
 
 /// The groups of rows, in the order in which they are measured.
-const ROWS: [&str; 18] = [
+const ROWS: [&str; 19] = [
     "join",
     "cold",
     "write",
@@ -38,6 +38,7 @@ const ROWS: [&str; 18] = [
     "shown",
     "slow",
     "apart",
+    "older",
     "webless",
     "documents",
     "programs",
@@ -138,6 +139,9 @@ fn measure(nodes: usize, plan: &Plan, table: &mut Table) {
     }
     if wants("apart") {
         writes::beside_lone_agents(nodes, plan.runs, &mut cell);
+    }
+    if wants("older") {
+        writes::beside_an_older_version(nodes, plan.runs, &mut cell);
     }
     if wants("webless") {
         idle::without_web(nodes, &mut cell);

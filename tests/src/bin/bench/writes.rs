@@ -1,12 +1,13 @@
 //! How soon a write is everywhere, and how many there can be.
 
+use std::path::Path;
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_tests::client::Connection;
 use peerage_tests::figures::{quantile, with_spread};
-use peerage_tests::{Agent, Fleet};
+use peerage_tests::{Agent, Fleet, binary};
 use serde_json::json;
 
 use crate::{median_ms, until_all};
@@ -28,6 +29,9 @@ const SUSTAINED_FOR: Duration = Duration::from_secs(3);
 
 /// How many writers there are in all, spread over the agents. Enough for commits to be shared.
 const WRITERS: usize = 32;
+
+/// How often each of two versions is measured before the other one has its turn.
+const SERIES: usize = 3;
 
 /// A slow member stands still for the first time, and then runs for the second.
 const SLOW_STANDS: Duration = Duration::from_millis(490);
@@ -84,9 +88,7 @@ pub(crate) fn single(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
 
 /// Writes on all nodes as fast as they take it, and counts the time until all hold the same.
 pub(crate) fn sustained(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
-    let agents: Vec<_> = fleet.iter().collect();
-    let rates: Vec<_> = (0..runs).map(|run| rate(&agents, &format!("bench/{run}"))).collect();
-    cell("sustained writes, all converged", format!("{:.0}/s", quantile(&rates, 0.5)));
+    cell("sustained writes, all converged", format!("{:.0}/s", median_rate(fleet, runs)));
 }
 
 /// Writes on all nodes but one, in turn while that one keeps up and while it mostly stands still.
@@ -125,6 +127,33 @@ pub(crate) fn beside_lone_agents(nodes: usize, runs: usize, cell: &mut impl FnMu
         ratios.push(rate(&joined, &path) / alone);
     }
     cell("sustained writes, against agents that replicate nothing", with_spread(&ratios, ""));
+}
+
+/// Writes in turn on a new Data Center of the older version that `PEERAGE_OLD_BIN` names, and on one of this version.
+pub(crate) fn beside_an_older_version(
+    nodes: usize,
+    runs: usize,
+    cell: &mut impl FnMut(&str, String),
+) {
+    let Some(older) = binary::old() else { return };
+    let rate_of = |program: &Path| {
+        let agent = |i| Agent::named(&format!("pve-{i}")).of_binary(program);
+        let fleet = Fleet::found_of((1..=nodes).map(agent).collect());
+        median_rate(&fleet, SERIES)
+    };
+    let ratio = |_| {
+        let before = rate_of(&older);
+        rate_of(binary::peerage()) / before
+    };
+    let ratios = Vec::from_iter((0..runs).map(ratio));
+    cell("sustained writes, against the older version", with_spread(&ratios, ""));
+}
+
+/// The median of so many [`rate`]s of a whole fleet, each with new documents.
+fn median_rate(fleet: &Fleet, runs: usize) -> f64 {
+    let agents: Vec<_> = fleet.iter().collect();
+    let rates: Vec<_> = (0..runs).map(|run| rate(&agents, &format!("bench/{run}"))).collect();
+    quantile(&rates, 0.5)
 }
 
 /// How many writes these agents take in a second, below a path, until all of them hold the same.
@@ -181,7 +210,7 @@ fn write_on_all(agents: &[&Agent], path: &str, started: Instant) -> u64 {
 }
 
 /// Writes until the time is over; returns how many writes were acknowledged.
-fn write_on(socket: &std::path::Path, path: &str, started: Instant) -> u64 {
+fn write_on(socket: &Path, path: &str, started: Instant) -> u64 {
     let mut connection = Connection::open(socket).expect("the agent answers");
     let value = "x".repeat(VALUE_BYTES);
     let mut written = 0;

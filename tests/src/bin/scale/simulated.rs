@@ -27,7 +27,7 @@ const WINDOW: Duration = Duration::from_secs(20);
 const VITALS_MAX: usize = 1_000;
 
 /// How many hosts and how many agents are killed, one after the other, and how many writes are made.
-const KILLED: usize = 5;
+const KILLED: usize = 15;
 const WRITES: u64 = 5;
 
 /// The measured sizes and costs by row, from which the growth is computed.
@@ -104,17 +104,19 @@ fn liveness(size: usize, cell: &mut Cell<'_>) {
     cell("called down, though up", (crowd.false_downs().max(downs)).to_string(), None);
 }
 
-/// Kills hosts, which fall silent, and then agents, whose ports refuse.
+/// Kills hosts, which fall silent, and then agents, whose ports refuse. The dead stand far apart on the ring:
+/// neighbours would all have the same watcher, and die at the same moment between its beats.
 fn deaths(crowd: &mut Crowd, size: usize, cell: &mut Cell<'_>) {
-    let (mut dead, mut dialling) = (0, 0);
+    let (mut dead, mut dialling, each) = (0, 0, KILLED.min(size.div_ceil(4)));
     for (row, refuses) in [("a host dies", false), ("an agent is killed", true)] {
         let mut detected = Vec::new();
-        for _ in 0..KILLED.min(size.div_ceil(4)) {
+        for _ in 0..each {
             dead += 1;
+            let victim = dead * size / (2 * each + 1);
             if refuses {
-                crowd.kill_agent(dead)
+                crowd.kill_agent(victim)
             } else {
-                crowd.kill(dead)
+                crowd.kill(victim)
             }
             detected.push(crowd.until_all_see(size - 1 - dead, GIVE_UP).unwrap_or(GIVE_UP));
             dialling = dialling.max(crowd.refused());
