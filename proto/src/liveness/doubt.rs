@@ -161,7 +161,7 @@ impl Liveness {
         self.ask_others(node);
         match evidence {
             Evidence::Refused => self.await_objection(node, self.grace(node).suspicion),
-            _ => self.await_objection(node, pace::SUSPICION),
+            _ => self.await_objection(node, pace::suspicion(self.table.len())),
         }
         side.into_iter().for_each(|side| self.ask_further(side));
     }
@@ -231,7 +231,7 @@ impl Liveness {
             self.doubt(node, Evidence::Unreachable);
             if self.note(node).doubt.is_some() {
                 // The suspect has had part of its time from the member that declared it down.
-                self.await_objection(node, pace::SUSPICION - pace::NEWS_APART);
+                self.await_objection(node, pace::objection_by_news(self.table.len()));
             }
         } else {
             self.timers.set_by(self.now + pace::PROBE_TIMEOUT, Alarm::About(node, Step::LookInto));
@@ -242,9 +242,10 @@ impl Liveness {
     /// its change of mind got lost, this node looks into it itself, so that no suspicion lasts for
     /// ever.
     fn expect_verdict(&mut self, node: NodeId) {
-        let apart = pace::LOOKERS_APART * self.table.len().min(pace::LOOKERS_MAX) as u32;
+        let members = self.table.len();
+        let apart = pace::LOOKERS_APART * members.min(pace::LOOKERS_MAX) as u32;
         // At the deadline this node only asks a question, so it may come too early.
-        let wait = pace::SUSPICION * pace::VERDICT_BY_OTHERS;
+        let wait = pace::suspicion(members) * pace::VERDICT_BY_OTHERS;
         let deadline = self.now + wait + apart.mul_f64(self.rng.random());
         self.timers.set(deadline, Alarm::About(node, Step::LookInto));
     }

@@ -237,7 +237,7 @@ impl Liveness {
         let objection = match self.notes.get(&node) {
             Some(note) if note.doubt == Some(Evidence::Refused) => pace::OBJECTION,
             Some(note) if is_second(note) => self.time_to_answer(pace::OBJECTION, &node),
-            _ => pace::SUSPICION - pace::NEWS_APART,
+            _ => pace::objection_by_news(self.table.len()),
         };
         self.table.claim(seat) == Some(verdict.but(State::Suspect))
             && self.now >= self.table.since(seat) + objection

@@ -1,9 +1,9 @@
 //! Telling others: news, tables for members that ask, and challenges.
 //!
 //! A node passes on whatever changes its table, over kept connections. A few news go to many
-//! members, twice, since a verdict depends on them; among hundreds of members a verdict goes to all
-//! kept ones. Many news at once, as after a cold start, go to three members, once, and so does the
-//! news that a member was first met. What is lost shows in the beats, and a table repairs it.
+//! members, twice, since a verdict depends on them; among more than 400 members, a verdict first
+//! goes to all kept ones. Many news at once, as after a cold start, go to three members, once, and so
+//! does the news that a member was first met. What is lost shows in the beats, and a table repairs it.
 //!
 //! A table may say that a member is down which is alive here: its sender may have been cut off. That
 //! is no reason to suspect the member. This node passes the claim on as a *challenge* instead. If

@@ -60,8 +60,8 @@ pub(super) const RTT_UNMEASURED: Duration = Duration::from_millis(100);
 pub(super) const INSIST: Duration = Duration::from_millis(50);
 
 /// A member that others call down, and whose port refuses this node, too, had this long to object since
-/// it was suspected here: this node asked it in that time, directly and through others. Among more
-/// members than a node keeps, the same holds for a member that two peers call down.
+/// it was suspected here. If this node keeps it, it asked it in that time, directly and through others.
+/// Among more members than a node keeps, the same time holds for a member that two peers call down.
 pub(super) const OBJECTION: Duration = Duration::from_millis(70);
 
 /// How long a node waits for a second peer to call a member down, before it dials that member: two
@@ -74,8 +74,8 @@ pub(super) const SECOND_VERDICT: Duration = Duration::from_millis(100);
 /// told to all kept members.
 pub(super) const VERDICT_TO_ALL_BEYOND: usize = 400;
 
-/// Among more than so many members even that seldom brings a second verdict. A node then waits less than
-/// one round of news, so that it has evidence of its own when the peer repeats the verdict.
+/// Among more than so many members, a second verdict often does not come. A node then waits less than one
+/// round of news, so that it has evidence of its own when the first peer repeats its verdict.
 const SECOND_VERDICT_RARE_BEYOND: usize = 3_000;
 const SECOND_VERDICT_RARE: Duration = Duration::from_millis(25);
 
@@ -83,10 +83,6 @@ const SECOND_VERDICT_RARE: Duration = Duration::from_millis(25);
 pub(super) fn second_verdict(members: usize) -> Duration {
     if members > SECOND_VERDICT_RARE_BEYOND { SECOND_VERDICT_RARE } else { SECOND_VERDICT }
 }
-
-/// How much later than the verdict on a member the suspicion may reach a node: both spread in a few
-/// rounds of news.
-pub(super) const NEWS_APART: Duration = Duration::from_millis(300);
 
 /// How long a member has to answer after its port refused. For silence alone these times would be too
 /// short, but a busy host does not refuse, it is late.
@@ -232,6 +228,15 @@ pub(super) const FORWARDS: Allowance = Allowance { per_second: 1.0, burst: 32.0 
 /// How many members that were asked to try are named.
 pub(super) const HELPERS_NAMED_MAX: usize = 6;
 
-/// How long a suspect has to object. Its accuser tells it directly, so the time does not depend on the
-/// number of members.
-pub(super) const SUSPICION: Duration = Duration::from_millis(900);
+/// How long a member must have been suspect before one peer's verdict is believed unchecked: 0.6 s up to
+/// 1,000 members, and 0.9 s at 10,000. The peer may lie and not have asked the member, so the suspicion
+/// must get there as news, and the objection back.
+pub(super) fn objection_by_news(members: usize) -> Duration {
+    Duration::from_millis(300).mul_f64((members as f64).log10().max(3.0) - 1.0)
+}
+
+/// How long an accuser waits for an objection: 0.9 s up to 4,600 members, and 1 s at 10,000. It tells the
+/// suspect directly, so the time grows only as far as others would not believe the verdict yet.
+pub(super) fn suspicion(members: usize) -> Duration {
+    Duration::from_millis(900).max(objection_by_news(members) + 2 * GOSSIP)
+}
