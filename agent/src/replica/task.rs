@@ -220,8 +220,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
 
     fn decide_one(&mut self, request: Request) {
         match request {
-            Request::Transact { .. }
-            | Request::Merge { push: Some(Push { receipt: false, .. }), .. } => {}
+            Request::Transact { .. } => {}
+            Request::Merge { push: Some(Push { receipt: false, .. }), .. } => self.pacing.push(),
             // A read hurries, too: what it shows should still be there after a stop.
             _ => self.pacing.hurry(),
         }

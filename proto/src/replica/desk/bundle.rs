@@ -3,9 +3,9 @@
 //! A push costs every other node a packet and a signature check, whether it has one change or many.
 //! While several nodes write all the time, that is most of their work. So a write that follows
 //! closely on the last push waits for more, and all are pushed in one frame, under one signature (the
-//! idea of Nagle's algorithm, RFC 896). A write after a pause never waits, and neither do the writes
-//! of a node that is the only one to write. Changes that this node passes on for others wait in the
-//! same way, and keep their signatures.
+//! idea of Nagle's algorithm, RFC 896). A write after a pause of 0.8 s never waits. Neither do the
+//! writes of a node that is the only one to write, from its second bundle after the others have stopped.
+//! Changes that this node passes on for others wait in the same way, and keep their signatures.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -141,7 +141,7 @@ impl Bundle {
         own.into_iter().chain(self.passed_on.due(passed_on)).min()
     }
 
-    /// How many other members push at this time.
+    /// How many other members pushed since the last bundle, or while that one waited.
     fn company(&self) -> u32 {
         self.company.len().max(self.company_before) as u32
     }
@@ -235,8 +235,8 @@ mod tests {
         assert_eq!(due(2, 100), CROWD_WAIT_MAX);
     }
 
-    /// The next commit after a bundle was pushed alone whenever no other bundle had come in between, and the
-    /// waits began anew from the shortest one.
+    /// The first commit after a bundle used to be pushed alone if no other bundle had come in between. The
+    /// waits then began anew from the shortest one.
     #[test]
     fn a_busy_node_goes_on_waiting_until_nobody_has_pushed_during_a_whole_bundle() {
         let (mut bundle, changes) = (after_a_push(2, 9, MS), written(2));

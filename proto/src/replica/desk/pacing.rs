@@ -12,8 +12,12 @@ const MERGES_WAIT: Duration = Duration::from_millis(10);
 /// The same for a node that writes itself: its next write is likely to take them along.
 const MERGES_WAIT_FOR_WRITE: Duration = Duration::from_millis(50);
 
-/// A node counts as one that writes if its last two commits of writes ended within this time.
+/// A node counts as one that writes if two commits of its writes ended within this time before now.
 const WRITING: Duration = Duration::from_millis(250);
+
+/// For how many pushes the longer wait holds. A peer can have only 16 pushes waiting for a commit, so a
+/// long wait would hold up a peer that pushes often.
+const PUSHES_WAITING_MAX: usize = 8;
 
 /// How long a write waits for other writers: so many times as long as the last commit took, and at most.
 const WRITERS_WAIT_COMMITS: u32 = 3;
@@ -24,6 +28,8 @@ const WRITERS_WAIT_MAX: Duration = Duration::from_millis(10);
 pub struct Pacing {
     /// How many writes the next commit has.
     writes: usize,
+    /// How many pushes of other nodes it has.
+    pushes: usize,
     /// Whether anybody but a writer waits for it.
     is_urgent: bool,
     /// How many writes the running commit has, and when it began.
@@ -40,6 +46,11 @@ impl Pacing {
         self.writes += 1;
     }
 
+    /// A push of another node joins the next commit.
+    pub fn push(&mut self) {
+        self.pushes += 1;
+    }
+
     /// Somebody who is no writer waits for the next commit.
     pub fn hurry(&mut self) {
         self.is_urgent = true;
@@ -48,9 +59,10 @@ impl Pacing {
     /// Until when the next commit waits, which could have begun `since` then.
     pub fn until(&self, since: Duration, is_silent: bool) -> Duration {
         let is_writing = self.written[0].is_some_and(|written| since < written + WRITING);
+        let awaits_write = is_writing && self.pushes <= PUSHES_WAITING_MAX;
         match self.writes {
             _ if self.is_urgent => since,
-            0 if is_silent && is_writing => since + MERGES_WAIT_FOR_WRITE,
+            0 if is_silent && awaits_write => since + MERGES_WAIT_FOR_WRITE,
             0 if is_silent => since + MERGES_WAIT,
             writes if (1..self.expected.0).contains(&writes) => self.expected.1,
             _ => since,
@@ -59,7 +71,8 @@ impl Pacing {
 
     /// The next commit begins.
     pub fn begin(&mut self, now: Duration) {
-        (self.running, self.is_urgent) = ((std::mem::take(&mut self.writes), now), false);
+        self.running = (std::mem::take(&mut self.writes), now);
+        (self.pushes, self.is_urgent) = (0, false);
     }
 
     /// The commit is on disk. Its writers are expected back soon. Answers with how long it took.
@@ -112,5 +125,16 @@ mod tests {
         assert_eq!(wait_after_write(MS), [MERGES_WAIT; 2]);
         assert_eq!(wait_after_write(90 * MS), [MERGES_WAIT_FOR_WRITE, MERGES_WAIT]);
         assert_eq!(wait_after_write(900 * MS), [MERGES_WAIT; 2]);
+    }
+
+    #[test]
+    fn many_pushes_end_the_longer_wait_of_one_commit() {
+        let mut pacing = Pacing { written: [Some(MS); 2], ..Pacing::default() };
+        (0..PUSHES_WAITING_MAX).for_each(|_| pacing.push());
+        assert_eq!(pacing.until(MS, true), MS + MERGES_WAIT_FOR_WRITE);
+        pacing.push();
+        assert_eq!(pacing.until(MS, true), MS + MERGES_WAIT);
+        pacing.begin(MS);
+        assert_eq!(pacing.until(MS, true), MS + MERGES_WAIT_FOR_WRITE);
     }
 }
