@@ -1,47 +1,22 @@
-//! The rules of peerage: what a Data Center is, who belongs to it, what was decided in it.
+//! The logic of peerage without I/O: failure detection, the replicated store, membership, the data
+//! model and the API types.
 //!
-//! This crate decides and never acts. It has no sockets, files, threads, clocks or randomness of
-//! its own (`clippy.toml` bans them): time comes in as [`time::Now`], random numbers as arguments,
-//! and what is to be stored or sent goes out as values. So the same rules run in the agent and,
-//! thousands of times a minute, in a simulation that replays from a seed.
+//! Nothing here uses a socket, file, thread, clock or random number generator of its own
+//! (`clippy.toml` bans them). Time comes in as [`time::Now`], random numbers as arguments, and
+//! whatever is to be stored or sent goes out as values. So the same code runs in the agent and in
+//! simulations that replay from a seed.
 //!
-//! Which module uses which is written in the test `directions` of the workspace, which holds it so.
+//! This crate re-exports the crates in the folders below it. Its paths are the stable ones; those
+//! crates are internal and may change in any release.
 
-pub mod access;
-pub mod address;
-pub mod admission;
-pub mod allowance;
-pub mod api;
-pub mod backoff;
-pub mod bulk;
-pub mod certs;
-pub mod codec;
-pub mod departure;
-pub mod door;
-pub mod guests;
-pub mod hands;
-pub mod hash;
-pub mod id;
-pub mod identity;
-pub mod invitation;
-pub mod isolation;
-pub mod links;
-pub mod liveness;
-pub mod mesh;
-pub mod metrics;
-pub mod notice;
-pub mod notify;
-pub mod overlay;
-pub mod repeats;
-pub mod replica;
-pub mod roster;
-pub mod sealing;
-pub mod secrets;
-pub mod settings;
-pub mod skew;
-pub mod text;
-pub mod time;
-pub mod values;
-pub mod vitals;
-pub mod web_request;
-pub mod wire;
+pub use peerage_api::{self as api, operations};
+pub use peerage_cluster::{
+    admission, bulk, departure, door, invitation, mesh, roster, secrets, wire,
+};
+pub use peerage_crdt as replica;
+pub use peerage_model::{access, certs, guests, hands, metrics, notify, settings, vitals};
+pub use peerage_swim::{isolation, liveness, overlay};
+pub use peerage_types::{
+    address, allowance, backoff, codec, hash, id, identity, links, notice, repeats, sealing, skew,
+    text, time, values, web_request,
+};

@@ -197,7 +197,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
-    use crate::notices::tests::{notices, told};
+    use crate::notices::testing::{notices, told};
     use crate::store::{Damage, Disk, MemoryDisk, Report};
 
     /// A disk that loses a block while the agent runs.

@@ -1,0 +1,59 @@
+//! An in-memory DNS zone for tests.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::Resolver;
+
+/// A host's resolver, in memory.
+#[derive(Debug, Clone, Default)]
+pub struct Zone {
+    hosts: Arc<Mutex<BTreeMap<String, Vec<IpAddr>>>>,
+    /// How long each lookup takes.
+    takes: Arc<Mutex<Duration>>,
+    asked: Arc<AtomicUsize>,
+}
+
+impl Zone {
+    /// Sets the addresses of a name.
+    pub fn set(&self, name: &str, ips: &[&str]) {
+        let ips = ips.iter().map(|ip| ip.parse().unwrap()).collect();
+        self.hosts.lock().unwrap().insert(name.to_owned(), ips);
+    }
+
+    /// Removes a name.
+    pub fn forget(&self, name: &str) {
+        self.hosts.lock().unwrap().remove(name);
+    }
+
+    /// Sets how long each lookup takes.
+    pub fn take(&self, takes: Duration) {
+        *self.takes.lock().unwrap() = takes;
+    }
+
+    /// Returns the number of lookups so far.
+    pub fn asked(&self) -> usize {
+        self.asked.load(Ordering::Relaxed)
+    }
+
+    /// Returns a resolver that queries this zone.
+    pub fn resolver(&self) -> Resolver {
+        let zone = self.clone();
+        Resolver::of(move |name| {
+            let (zone, name) = (zone.clone(), name.as_str().to_owned());
+            Box::pin(async move {
+                zone.asked.fetch_add(1, Ordering::Relaxed);
+                let takes = *zone.takes.lock().unwrap();
+                if !takes.is_zero() {
+                    tokio::time::sleep(takes).await;
+                }
+                let found = zone.hosts.lock().unwrap().get(&name).cloned();
+                found.ok_or_else(|| io::Error::other("Name or service not known"))
+            })
+        })
+    }
+}

@@ -1,0 +1,93 @@
+//! `peerage token`: the tokens by which programs ask in the name of a user.
+
+use clap::{Args, Subcommand};
+use peerage_api::Span;
+use peerage_api::access::{CreateToken, ListTokens, RevokeToken};
+
+use super::table::Table;
+use super::text::or_unknown;
+use super::{Client, Console, Outcome};
+
+/// Manage API tokens.
+#[derive(Debug, Subcommand)]
+pub enum TokenCommand {
+    /// Print a new token, which is never shown again
+    Create(CreateArgs),
+    /// List the tokens, without their secrets
+    List,
+    /// End a token for good
+    Revoke {
+        /// Its name, or its id
+        name: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct CreateArgs {
+    /// Its name
+    name: String,
+    /// Whose rights it gets
+    #[arg(long, value_name = "NAME")]
+    user: String,
+    /// What it may be used for: read, all, or ROLE@PATH; may be repeated [default: read]
+    #[arg(long, value_name = "SCOPE")]
+    scope: Vec<String>,
+    /// After how long it expires, 0 for never [default: 90d]
+    #[arg(long, value_name = "SPAN")]
+    ttl: Option<Span>,
+}
+
+pub(super) async fn run(command: TokenCommand, client: &Client, console: &mut Console) -> Outcome {
+    match command {
+        TokenCommand::Create(CreateArgs { name, user, scope, ttl }) => {
+            let made =
+                client.call(&CreateToken { name, user, scopes: scope, ttl, current: None }).await?;
+            if console.wants_json() {
+                return console.json(&made);
+            }
+            console.line(&made.token)?;
+            let about = &made.about;
+            let until = match &about.expires {
+                Some(expires) => format!("until {expires}"),
+                None => "without an end".to_owned(),
+            };
+            console.say(format_args!(
+                "\nIt may do what {} may, as far as its scopes go ({}), {until}. It is not shown again.\n\
+                 Programs send it over HTTPS: curl -H 'Authorization: Bearer TOKEN' ...; the page /api of \
+                 any node shows what they can ask.",
+                about.user,
+                about.scopes.join(", ")
+            ));
+            Ok(())
+        }
+        TokenCommand::List => {
+            let tokens = client.call(&ListTokens {}).await?;
+            if console.wants_json() {
+                return console.json(&tokens);
+            }
+            if tokens.is_empty() {
+                console.say("no tokens: `peerage token create NAME --user USER` makes one");
+                return Ok(());
+            }
+            let mut table = Table::new(&["NAME", "USER", "SCOPES", "EXPIRES", "USED"]);
+            for token in &tokens {
+                table.row([
+                    token.name.as_str(),
+                    &token.user,
+                    &token.scopes.join(" "),
+                    or_unknown(token.expires.as_deref()),
+                    or_unknown(token.used.as_deref()),
+                ]);
+            }
+            console.table(&table)
+        }
+        TokenCommand::Revoke { name } => {
+            let token = client.call(&RevokeToken { token: name }).await?;
+            if console.wants_json() {
+                return console.json(&token);
+            }
+            console.say(format_args!("the token {} is revoked", token.name));
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! `peerage backup`.
+
+use std::fs;
+use std::io::{BufWriter, Write as _};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use peerage_api::backup::{BackupContents, MakeBackup};
+use peerage_api::{ApiError, ErrorCode};
+use tempfile::NamedTempFile;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::table::Table;
+use super::text::{count, short, size};
+use super::{Client, Console, Outcome};
+
+/// Write all that a node holds of its Data Center into a file.
+#[derive(Debug, Args)]
+pub struct BackupArgs {
+    /// The file to write
+    file: PathBuf,
+    /// Put the node's own private keys in, too: a host becomes this node again by them
+    #[arg(long)]
+    with_identity: bool,
+    /// Replace the file if it exists
+    #[arg(long)]
+    force: bool,
+}
+
+pub(super) async fn backup(args: BackupArgs, client: &Client, console: &mut Console) -> Outcome {
+    let BackupArgs { file, with_identity, force } = args;
+    check_place(&file, force)?;
+    let folder = match file.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    };
+    let unwritten = |error: &dyn std::fmt::Display| {
+        ApiError::new(ErrorCode::Failed, format!("cannot write {}: {error}", file.display()))
+    };
+    // A process that a signal ends would leave its temporary file.
+    let caught = |kind| signal(kind).map_err(|error| unwritten(&error));
+    let mut interrupt = caught(SignalKind::interrupt())?;
+    let mut terminate = caught(SignalKind::terminate())?;
+    // It is for its owner alone, as temporary files are.
+    let partial = NamedTempFile::with_prefix_in(".peerage-", folder);
+    let mut partial = partial.map_err(|error| unwritten(&error))?;
+    let request = MakeBackup { with_identity };
+    let mut to = BufWriter::new(partial.as_file_mut());
+    let saving = client.save(&request, |piece| to.write_all(piece));
+    let saved = tokio::select! {
+        saved = console.attend("backing up", saving) => saved,
+        _ = interrupt.recv() => Err(stopped()),
+        _ = terminate.recv() => Err(stopped()),
+    };
+    saved?;
+    to.flush().map_err(|error| unwritten(&error))?;
+    drop(to);
+    partial.as_file().sync_all().map_err(|error| unwritten(&error))?;
+    let contents = (client.backups()?.look)(partial.path()).map_err(|error| ApiError {
+        message: format!("what the agent sent does not read back: {}", error.message),
+        ..error
+    })?;
+    let kept = match force {
+        true => partial.persist(&file),
+        false => partial.persist_noclobber(&file),
+    };
+    kept.map_err(|error| unwritten(&error.error))?;
+    if let Ok(folder) = fs::File::open(folder) {
+        // Not every file system syncs folders.
+        let _ = folder.sync_all();
+    }
+    if console.wants_json() {
+        return console.json(&contents);
+    }
+    console.table(&shown(&contents))?;
+    console.say(format_args!("written to {}, and read back", file.display()));
+    if contents.identity {
+        console.say("it holds the private keys of this node: keep it as safe as a password");
+    }
+    Ok(())
+}
+
+fn stopped() -> ApiError {
+    ApiError::new(ErrorCode::Failed, "nothing was written: the command was stopped")
+}
+
+/// Checks that the file can be written where it is to be.
+fn check_place(file: &Path, force: bool) -> Result<(), ApiError> {
+    let shown = file.display();
+    match fs::metadata(file) {
+        Ok(found) if !found.is_file() => {
+            let message = format!("{shown} is there, and is no plain file");
+            Err(ApiError::new(ErrorCode::Refused, message).hint("give the name of a file"))
+        }
+        Ok(_) if !force => {
+            let message = format!("{shown} exists already");
+            Err(ApiError::new(ErrorCode::Refused, message)
+                .hint("give another name, or --force to replace it"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// What a backup holds, for people.
+pub(super) fn shown(contents: &BackupContents) -> Table {
+    let names = |names: &[String]| match names {
+        [] => "none".to_owned(),
+        names => format!("{}: {}", names.len(), names.join(", ")),
+    };
+    let mut table = Table::default();
+    let id = |name: &str, id: &str| format!("{name} ({})", short(id));
+    table.row(["Data Center", &id(&contents.datacenter, &contents.datacenter_id)]);
+    let made = contents.made.as_ref().map(|made| format!(", at {made}")).unwrap_or_default();
+    table.row(["Made by", &(id(&contents.node, &contents.node_id) + &made)]);
+    table.row(["Members", &names(&contents.members)]);
+    table.row(["Users", &names(&contents.users)]);
+    let documents = count(contents.documents, "document");
+    let changes = count(contents.changes, "change");
+    table.row(["Settings", &format!("{documents}, {changes}, {}", size(contents.bytes))]);
+    table.row(["Private keys", if contents.identity { "those of its node" } else { "none" }]);
+    if let Some(damage) = &contents.damage {
+        table.row(["Damaged", damage]);
+    }
+    table
+}

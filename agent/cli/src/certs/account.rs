@@ -1,0 +1,206 @@
+//! `peerage acme account`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use peerage_api::ErrorCode;
+use peerage_api::certs::{
+    AcmeAccount, AddAccount, DeactivateAccount, GetAccount, ListAccounts, RemoveAccount,
+    RolloverAccount, UpdateAccount,
+};
+
+use super::show::{moment, word};
+use super::{confirm, tell};
+use crate::completion::{accounts, directories};
+use crate::source::read_text;
+use crate::table::Table;
+use crate::text::or_unknown;
+use crate::{Client, Console, Outcome, Stop};
+
+/// How large a file with roots or with a key may be.
+const FILE_BYTES_MAX: u64 = 256 * 1024;
+
+const ASKING: &str = "asking the CA";
+
+#[derive(Debug, Subcommand)]
+pub enum AccountCommand {
+    /// Register an account, once for all nodes
+    Add(AddArgs),
+    /// List the accounts
+    List,
+    /// Show an account, and who agreed to its terms
+    Show(Named),
+    /// Give an account other contacts
+    Update {
+        #[command(flatten)]
+        account: Named,
+        /// A mail address that the CA may write to; may be repeated
+        #[arg(long, value_name = "MAIL", required = true)]
+        contact: Vec<String>,
+    },
+    /// Give an account a new key
+    Rollover(Named),
+    /// Close an account at its CA, for good
+    Deactivate {
+        #[command(flatten)]
+        account: Named,
+        /// Do not ask
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Forget an account that no certificate uses; the CA is not told
+    Remove(Named),
+}
+
+#[derive(Debug, Args)]
+pub struct Named {
+    /// The account
+    #[arg(add = accounts())]
+    name: String,
+}
+
+#[derive(Debug, Args)]
+pub struct AddArgs {
+    /// Its name
+    name: String,
+    /// The CA: letsencrypt, letsencrypt-staging, zerossl, google, buypass, or the URL of a directory
+    /// [default: letsencrypt]
+    #[arg(long, value_name = "NAME|URL", add = directories())]
+    directory: Option<String>,
+    /// A mail address that the CA may write to; may be repeated
+    #[arg(long, value_name = "MAIL")]
+    contact: Vec<String>,
+    /// Agree to the CA's terms; without this a terminal shows where they are, and asks
+    #[arg(long)]
+    agree_tos: bool,
+    /// The key id for external account binding, where the CA asks for one
+    #[arg(long, value_name = "ID", requires = "eab_hmac_key")]
+    eab_kid: Option<String>,
+    /// The key for it: - reads it from stdin, @FILE from a file
+    #[arg(long, value_name = "-|@FILE", requires = "eab_kid")]
+    eab_hmac_key: Option<String>,
+    /// The roots that the CA's server is verified with, in PEM [default: those of the host]
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+}
+
+pub(super) async fn run(
+    command: AccountCommand,
+    client: &Client,
+    console: &mut Console,
+) -> Outcome {
+    match command {
+        AccountCommand::Add(args) => add(args, client, console).await,
+        AccountCommand::List => list(&client.call(&ListAccounts {}).await?, console),
+        AccountCommand::Show(Named { name }) => {
+            show(&client.call(&GetAccount { name }).await?, console)
+        }
+        AccountCommand::Update { account: Named { name }, contact } => {
+            let account =
+                console.attend(ASKING, client.call(&UpdateAccount { name, contact })).await?;
+            tell(&account, format!("the CA writes to {} now", account.contact.join(", ")), console)
+        }
+        AccountCommand::Rollover(Named { name }) => {
+            let account = console.attend(ASKING, client.call(&RolloverAccount { name })).await?;
+            tell(&account, format!("the account {} has a new key", account.name), console)
+        }
+        AccountCommand::Deactivate { account: Named { name }, yes } => {
+            if !yes {
+                let means =
+                    format!("this closes {name} for good, and its certificates are not renewed");
+                confirm(&means, "Deactivate it?", console)?;
+            }
+            let account = console.attend(ASKING, client.call(&DeactivateAccount { name })).await?;
+            tell(&account, format!("the account {} is deactivated", account.name), console)
+        }
+        AccountCommand::Remove(Named { name }) => {
+            let dropped = client.call(&RemoveAccount { name }).await?;
+            tell(&dropped, format!("the account {} is removed", dropped.name), console)
+        }
+    }
+}
+
+async fn add(args: AddArgs, client: &Client, console: &mut Console) -> Outcome {
+    let mut request = AddAccount {
+        name: args.name,
+        directory: args.directory,
+        contact: args.contact,
+        agree: args.agree_tos,
+        eab_kid: args.eab_kid,
+        eab_hmac_key: args.eab_hmac_key.map(|given| binding_key(given, console)).transpose()?,
+        ca: args.ca_file.map(|file| read_text(&file, FILE_BYTES_MAX)).transpose()?,
+    };
+    let account = match console.attend(ASKING, client.call(&request)).await {
+        Err(error) if error.code == ErrorCode::NeedsForce => {
+            if !console.can_ask() {
+                return Err(error.hint("read them, and agree with --agree-tos").into());
+            }
+            confirm(&error.message, "Do you agree to these terms?", console)?;
+            request.agree = true;
+            console.attend(ASKING, client.call(&request)).await?
+        }
+        answer => answer?,
+    };
+    let words = format!(
+        "the account {} is registered at {}\n\
+         All nodes share it, and with it its authorizations: once one node has proved a name, any node can \
+         get a certificate for that name.",
+        account.name, account.directory
+    );
+    tell(&account, words, console)
+}
+
+/// Reads the key for external account binding from where the argument says.
+fn binding_key(given: String, console: &mut Console) -> Result<String, Stop> {
+    let key = match given.strip_prefix('@') {
+        Some(file) => read_text(file.as_ref(), FILE_BYTES_MAX)?,
+        None if given == "-" => console.secret("EAB key")?.unwrap_or_default(),
+        None => {
+            console
+                .warn("the key stands in your shell's history now: better give it by - or @FILE");
+            given
+        }
+    };
+    Ok(key.trim().to_owned())
+}
+
+fn list(accounts: &[AcmeAccount], console: &mut Console) -> Outcome {
+    if console.wants_json() || accounts.is_empty() {
+        return tell(
+            &accounts,
+            "no accounts: `peerage acme account add NAME` registers one",
+            console,
+        );
+    }
+    let mut table = Table::new(&["NAME", "STATE", "CERTS", "CONTACT", "DIRECTORY"]);
+    for account in accounts {
+        table.row([
+            account.name.as_str(),
+            &word(account.state),
+            &account.certs.len().to_string(),
+            or_unknown(Some(&account.contact.join(","))),
+            &account.directory,
+        ]);
+    }
+    console.table(&table)
+}
+
+fn show(account: &AcmeAccount, console: &mut Console) -> Outcome {
+    if console.wants_json() {
+        return console.json(account);
+    }
+    let agreed = account.agreed_by.as_ref().zip(account.agreed_ms);
+    let agreed = agreed.map(|(who, at_ms)| format!("by {who}, {}", moment(at_ms)));
+    let mut table = Table::default();
+    table.row(["Account", &account.name]);
+    table.row(["State", &word(account.state)]);
+    table.row(["Directory", &account.directory]);
+    table.row(["URL", or_unknown(account.url.as_deref())]);
+    table.row(["Thumbprint", or_unknown(account.thumbprint.as_deref())]);
+    table.row(["Contact", or_unknown(Some(&account.contact.join(", ")))]);
+    table.row(["Terms", or_unknown(account.terms.as_deref())]);
+    table.row(["Agreed", or_unknown(agreed.as_deref())]);
+    table.row(["EAB key id", or_unknown(account.eab_kid.as_deref())]);
+    table.row(["Certificates", or_unknown(Some(&account.certs.join(", ")))]);
+    console.table(&table)
+}

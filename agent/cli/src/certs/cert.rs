@@ -1,0 +1,171 @@
+//! `peerage cert`.
+
+use clap::{Args, Subcommand};
+use peerage_api::certs::{
+    GetCert, ListCerts, OrderCert, PlanCert, RemoveCert, RevocationReason, RevokeCert, SetCert,
+};
+
+use super::progress::{Waiting, follow};
+use super::wish::Wish;
+use super::{confirm, import, show, tell};
+use crate::completion::{certs, nodes};
+use crate::{Client, Console, Outcome};
+
+/// What the help ends with.
+pub(crate) const EXAMPLES: &str = "\
+Examples:
+  peerage cert plan hosts '{node}.example.org' --count 1000
+  peerage cert add hosts '{node}.example.org' web=true
+  peerage cert add shop shop.example.org shape=shared folder=/etc/ssl/shop reload=nginx
+  peerage cert add db '{node}.db.internal' --ca internal
+  peerage cert import /etc/letsencrypt account=le plugin=http";
+
+/// Manage certificates.
+#[derive(Debug, Subcommand)]
+pub enum CertCommand {
+    /// Add a certificate or change it, and follow its steps until its nodes have deployed it
+    #[command(after_help = EXAMPLES)]
+    Add(AddArgs),
+    /// Tell what a certificate costs against the CA's limits; nothing is written or sent
+    Plan {
+        #[command(flatten)]
+        wish: Wish,
+        /// Plan for so many nodes
+        #[arg(long, value_name = "N")]
+        count: Option<u32>,
+    },
+    /// List the certificates, those that end first at the top
+    List,
+    /// Show a certificate: its steps, what each node saw in the pre-flight, and who serves it
+    Show {
+        /// The certificate
+        #[arg(add = certs())]
+        name: String,
+    },
+    /// Try now what a certificate still lacks, without waiting for the next attempt
+    Order(OrderArgs),
+    /// Get a new certificate now, though the one in force is good
+    Renew(OrderArgs),
+    /// Have the CA revoke a certificate; a new one with a new key is ordered
+    Revoke {
+        #[command(flatten)]
+        target: Target,
+        /// Why: unspecified, key-compromise, superseded or cessation-of-operation
+        #[arg(long, default_value = "unspecified", value_parser = reason)]
+        reason: RevocationReason,
+        /// Do not ask
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Stop renewing a certificate, and using it for the pages; its files stay, and it is not revoked
+    Remove {
+        /// The certificate
+        #[arg(add = certs())]
+        name: String,
+    },
+    /// Take over the certificates of certbot, acme.sh or Proxmox VE, without a new order
+    Import(import::ImportArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct AddArgs {
+    #[command(flatten)]
+    wish: Wish,
+    /// A field to take away; may be repeated
+    #[arg(long, value_name = "FIELD")]
+    unset: Vec<String>,
+    /// Do not ask where the CA's limits make it take time
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    waiting: Waiting,
+}
+
+#[derive(Debug, Args)]
+pub struct Target {
+    /// The certificate
+    #[arg(add = certs())]
+    name: String,
+    /// Only the certificate of this node, where each node has its own
+    #[arg(long, value_name = "NODE", add = nodes())]
+    on: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct OrderArgs {
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    waiting: Waiting,
+}
+
+pub(crate) async fn run(command: CertCommand, client: &Client, console: &mut Console) -> Outcome {
+    match command {
+        CertCommand::Add(args) => add(args, client, console).await,
+        CertCommand::Plan { wish, count } => {
+            let (name, fields) = wish.read(client, console).await?;
+            let plan = client.call(&PlanCert { name, fields, count }).await?;
+            match console.wants_json() {
+                true => console.json(&plan),
+                false => console.table(&show::plan(&plan)),
+            }
+        }
+        CertCommand::List => show::list(&client.call(&ListCerts {}).await?, console),
+        CertCommand::Show { name } => show::cert(&client.call(&GetCert { name }).await?, console),
+        CertCommand::Order(OrderArgs { target: Target { name, on }, waiting }) => {
+            order(&OrderCert { name, on, renew: false }, &waiting, client, console).await
+        }
+        CertCommand::Renew(OrderArgs { target: Target { name, on }, waiting }) => {
+            order(&OrderCert { name, on, renew: true }, &waiting, client, console).await
+        }
+        CertCommand::Revoke { target: Target { name, on }, reason, yes } => {
+            let which = format!("{name} on {}", on.as_deref().unwrap_or("all its nodes"));
+            if !yes {
+                confirm(&format!("this revokes {which} for good"), "Revoke it?", console)?;
+            }
+            let request = RevokeCert { name, reason, on };
+            let cert = console.attend("asking the CA", client.call(&request)).await?;
+            let words = format!(
+                "{which} is revoked: `peerage cert show {}` tells what replaces it",
+                cert.name
+            );
+            tell(&cert, words, console)
+        }
+        CertCommand::Remove { name } => {
+            let words =
+                format!("{name} is not renewed any more; its files stay, and it is not revoked");
+            tell(&client.call(&RemoveCert { name }).await?, words, console)
+        }
+        CertCommand::Import(args) => import::import(args, client, console).await,
+    }
+}
+
+async fn add(args: AddArgs, client: &Client, console: &mut Console) -> Outcome {
+    let (name, fields) = args.wish.read(client, console).await?;
+    let mut planned = PlanCert { name: name.clone(), fields: fields.clone(), count: None };
+    planned.fields.extend(args.unset.iter().map(|field| (field.clone(), serde_json::Value::Null)));
+    // The write tells what does not fit.
+    if let Ok(plan) = client.call(&planned).await
+        && plan.seconds > 0
+    {
+        console.say(show::plan(&plan));
+        if console.can_ask() && !args.yes {
+            confirm("the nodes will order as fast as the CA's limits allow", "Go on?", console)?;
+        }
+    }
+    let cert = client.call(&SetCert { name, fields, unset: args.unset }).await?;
+    follow(cert, None, &args.waiting, client, console).await
+}
+
+async fn order(
+    request: &OrderCert,
+    waiting: &Waiting,
+    client: &Client,
+    console: &mut Console,
+) -> Outcome {
+    follow(client.call(request).await?, request.on.as_deref(), waiting, client, console).await
+}
+
+fn reason(word: &str) -> Result<RevocationReason, serde_json::Error> {
+    serde_json::from_value(word.into())
+}

@@ -1,0 +1,181 @@
+//! `peerage cert import`: reads the folders of certbot, acme.sh and Proxmox VE, and changes nothing in them.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use clap::Args;
+use peerage_api::certs::{Cert, ImportCert};
+use peerage_api::settings::Fields;
+use peerage_api::{ApiError, ErrorCode};
+use serde::Serialize;
+
+use super::{show, tell};
+use crate::completion::assignments_of;
+use crate::settings::{Assignment, given};
+use crate::source::read_text;
+use crate::table::Table;
+use crate::{Client, Console, Outcome};
+
+/// How large a chain or a key may be.
+const PEM_BYTES_MAX: u64 = 64 * 1024;
+
+/// How much of a folder's name is kept, so that a number still fits into the name of a certificate.
+const NAME_CHARS_MAX: usize = 60;
+
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    /// Of certbot: /etc/letsencrypt, or one live/NAME. Of acme.sh: ~/.acme.sh, or one DOMAIN. Of Proxmox VE:
+    /// /etc/pve for this host's certificate, or one nodes/NAME
+    folder: PathBuf,
+    /// Fields for each certificate. With account=NAME it is renewed when its time comes
+    #[arg(value_name = "FIELD=VALUE", add = assignments_of("certs"))]
+    fields: Vec<Assignment>,
+    /// The name of the certificate, where there is only one [default: that of its folder]
+    #[arg(long)]
+    name: Option<String>,
+    /// Only tell what is found
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// A certificate in the folder of another program.
+#[derive(Debug, Serialize)]
+struct Found {
+    name: String,
+    program: &'static str,
+    chain: String,
+    key: String,
+}
+
+pub(super) async fn import(args: ImportArgs, client: &Client, console: &mut Console) -> Outcome {
+    let folder = args.folder.display();
+    let mut found = search(&args.folder).map_err(|error| {
+        ApiError::new(ErrorCode::BadRequest, format!("cannot read {folder}: {error}"))
+    })?;
+    let fields = given("certs", args.fields, false, client, console).await?;
+    match (found.as_mut_slice(), args.name) {
+        ([], _) => {
+            let error = ApiError::new(
+                ErrorCode::NotFound,
+                format!("{folder} holds no certificate with its key"),
+            );
+            return Err(error
+                .hint("name a folder of certbot, acme.sh or Proxmox VE: see --help")
+                .into());
+        }
+        ([one], Some(name)) => one.name = name,
+        (all @ [_, _, ..], name) if name.is_some() || fields.contains_key("folder") => {
+            let message = format!("{} certificates cannot share one name or one folder", all.len());
+            let hint = "import them one by one; --dry-run alone lists their folders";
+            return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
+        }
+        _ => {}
+    }
+    if !args.dry_run {
+        return take_over(&found, &fields, client, console).await;
+    }
+    if !console.wants_json() {
+        let mut table = Table::new(&["NAME", "FROM", "CHAIN"]);
+        for one in &found {
+            table.row([one.name.as_str(), one.program, &one.chain]);
+        }
+        console.table(&table)?;
+    }
+    tell(&found, "nothing was imported", console)
+}
+
+/// Goes on after a certificate that is refused, since old folders often hold some that have ended.
+async fn take_over(
+    found: &[Found],
+    fields: &Fields,
+    client: &Client,
+    console: &mut Console,
+) -> Outcome {
+    let (mut certs, mut errors) = (Vec::new(), Vec::new());
+    for one in found {
+        match one.send(fields, client).await {
+            Ok(cert) => certs.push(cert),
+            Err(mut error) => {
+                error.message = format!("{} was not imported: {}", one.name, error.message);
+                errors.push(error);
+            }
+        }
+    }
+    if !certs.is_empty() {
+        show::list(&certs, console)?;
+        console.say(match certs.iter().all(|cert| cert.fields.contains_key("account")) {
+            true => "peerage renews them from now on: turn off the other program's timer",
+            false => "peerage renews only those that are imported with account=NAME",
+        });
+    }
+    let all = errors.into_iter().reduce(|mut all, next| {
+        all.message += &format!("\n  {}", next.message);
+        all
+    });
+    all.map_or(Ok(()), |error| Err(error.into()))
+}
+
+impl Found {
+    /// The certificate that lies directly in a folder.
+    fn at(folder: &Path) -> Option<Self> {
+        // `local` of Proxmox VE is a link to the folder that has the node's name.
+        let real = folder.canonicalize().ok()?;
+        let base = real.file_name()?.to_str()?;
+        let domain = base.strip_suffix("_ecc").unwrap_or(base);
+        let (domain_key, proxy) = (format!("{domain}.key"), format!("pveproxy-{base}"));
+        let layouts = [
+            ("certbot", base, "fullchain.pem", "privkey.pem"),
+            ("acme.sh", domain, "fullchain.cer", domain_key.as_str()),
+            ("Proxmox VE", proxy.as_str(), "pveproxy-ssl.pem", "pveproxy-ssl.key"),
+        ];
+        // A file that may not be read counts, so that the error names it.
+        let file = |name: &str| {
+            let path = folder.join(name);
+            path.symlink_metadata().ok().and(path.to_str()).map(str::to_owned)
+        };
+        layouts.into_iter().find_map(|(program, name, chain, key)| {
+            Some(Self { name: cert_name(name), program, chain: file(chain)?, key: file(key)? })
+        })
+    }
+
+    async fn send(&self, fields: &Fields, client: &Client) -> Result<Cert, ApiError> {
+        let chain = read_text(self.chain.as_ref(), PEM_BYTES_MAX)?;
+        let key = read_text(self.key.as_ref(), PEM_BYTES_MAX)?;
+        client
+            .call(&ImportCert { name: self.name.clone(), fields: fields.clone(), chain, key })
+            .await
+    }
+}
+
+/// The certificate in a folder, or those in the folders below it, each with a name of its own. So of /etc/pve only
+/// `local` is read, and the keys of other hosts stay where they are.
+fn search(folder: &Path) -> io::Result<Vec<Found>> {
+    if let Some(one) = Found::at(folder) {
+        return Ok(vec![one]);
+    }
+    let live = folder.join("live");
+    let entries = fs::read_dir(if live.is_dir() { &live } else { folder })?;
+    let below = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<BTreeSet<_>>>()?;
+    let mut found: Vec<_> = below.iter().filter_map(|folder| Found::at(folder)).collect();
+    let mut taken = BTreeSet::new();
+    for one in &mut found {
+        let (plain, mut number) = (one.name.clone(), 1);
+        while !taken.insert(one.name.clone()) {
+            number += 1;
+            one.name = format!("{plain}-{number}");
+        }
+    }
+    Ok(found)
+}
+
+/// Makes the name of a folder one that a certificate may have.
+fn cert_name(folder: &str) -> String {
+    let is_unfit = |c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c);
+    let mut name = folder.replace('*', "wildcard").replace(is_unfit, "-");
+    if !name.starts_with(|c: char| c.is_ascii_alphabetic()) {
+        name.insert_str(0, "cert-");
+    }
+    name.truncate(NAME_CHARS_MAX);
+    name
+}

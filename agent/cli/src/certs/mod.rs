@@ -1,0 +1,68 @@
+//! `peerage acme`, `peerage cert` and `peerage ca`.
+
+mod account;
+pub(super) mod ca;
+pub(super) mod cert;
+mod import;
+mod plugin;
+mod progress;
+mod show;
+mod wish;
+
+use std::fmt::Display;
+
+use clap::Subcommand;
+use peerage_api::{ApiError, ErrorCode};
+use serde::Serialize;
+
+use super::table::Table;
+use super::{Client, Console, Outcome};
+
+/// What the help of `peerage acme` ends with.
+pub(super) const ACME_EXAMPLES: &str = "\
+Examples:
+  peerage acme account add le --contact ops@example.org
+  peerage acme plugin add http standalone
+  peerage acme plugin add dns rfc2136 server=ns1.example.org key-name=acme key=-
+  peerage acme plugin test dns example.org";
+
+/// Manage ACME accounts and plugins.
+#[derive(Debug, Subcommand)]
+pub enum AcmeCommand {
+    /// Manage the accounts at certificate authorities, which all nodes share
+    #[command(subcommand)]
+    Account(account::AccountCommand),
+    /// Manage the ways to prove that a name is yours
+    #[command(subcommand)]
+    Plugin(plugin::PluginCommand),
+}
+
+pub(super) async fn acme(command: AcmeCommand, client: &Client, console: &mut Console) -> Outcome {
+    match command {
+        AcmeCommand::Account(command) => account::run(command, client, console).await,
+        AcmeCommand::Plugin(command) => plugin::run(command, client, console).await,
+    }
+}
+
+/// Prints the answer for a program, or says the words to a person.
+fn tell(answer: &impl Serialize, words: impl Display, console: &mut Console) -> Outcome {
+    if console.wants_json() {
+        return console.json(answer);
+    }
+    console.say(words);
+    Ok(())
+}
+
+/// Asks before something that cannot be undone. A script has to say `--yes`.
+fn confirm(means: &str, question: &str, console: &mut Console) -> Outcome {
+    if !console.can_ask() {
+        let error = ApiError::new(ErrorCode::Refused, format!("nothing was changed: {means}"));
+        return Err(error.hint("--yes goes on").into());
+    }
+    let mut about = Table::default();
+    about.row([means]);
+    match console.confirm(&about, question)? {
+        true => Ok(()),
+        false => Err(ApiError::new(ErrorCode::Refused, "nothing was changed: you said no").into()),
+    }
+}

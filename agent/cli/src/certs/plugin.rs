@@ -1,0 +1,104 @@
+//! `peerage acme plugin`.
+
+use clap::Subcommand;
+use peerage_api::certs::{AcmePlugin, ListPlugins, RemovePlugin, SetPlugin, TestPlugin};
+use peerage_api::{ApiError, ErrorCode};
+
+use super::{show, tell};
+use crate::completion::{assignments_of, plugins, types_of};
+use crate::settings::{Assignment, given};
+use crate::table::Table;
+use crate::text::or_unknown;
+use crate::{Client, Console, Outcome};
+
+const SECTION: &str = "acme/plugins";
+
+#[derive(Debug, Subcommand)]
+pub enum PluginCommand {
+    /// Add a plugin, or change its fields
+    Add {
+        /// Its name
+        #[arg(add = plugins())]
+        name: String,
+        /// For http-01: standalone, webroot or proxy. For dns-01: rfc2136, exec or dns
+        #[arg(value_name = "TYPE", add = types_of(SECTION))]
+        kind: String,
+        /// Its fields, as `peerage settings schema acme/plugins` lists them; secrets by FIELD=- or FIELD=@FILE
+        #[arg(value_name = "FIELD=VALUE", add = assignments_of(SECTION))]
+        fields: Vec<Assignment>,
+        /// A field to take away; may be repeated
+        #[arg(long, value_name = "FIELD")]
+        unset: Vec<String>,
+    },
+    /// List the plugins
+    List,
+    /// Publish a challenge and look for it from several nodes, without a CA
+    Test {
+        /// The plugin
+        #[arg(add = plugins())]
+        name: String,
+        /// The DNS name or IP address to try it with
+        domain: String,
+    },
+    /// Remove a plugin that no certificate uses
+    Remove {
+        /// The plugin
+        #[arg(add = plugins())]
+        name: String,
+    },
+}
+
+pub(super) async fn run(command: PluginCommand, client: &Client, console: &mut Console) -> Outcome {
+    match command {
+        PluginCommand::Add { name, kind, fields, unset } => {
+            let mut fields =
+                given(&format!("{SECTION}/{name}"), fields, false, client, console).await?;
+            fields.insert("type".to_owned(), kind.into());
+            let words = format!(
+                "the plugin {name} is set: `peerage acme plugin test {name} DOMAIN` tries it"
+            );
+            tell(&client.call(&SetPlugin { name, fields, unset }).await?, words, console)
+        }
+        PluginCommand::List => list(&client.call(&ListPlugins {}).await?, console),
+        PluginCommand::Test { name, domain } => {
+            test(&TestPlugin { name, domain }, client, console).await
+        }
+        PluginCommand::Remove { name } => {
+            let dropped = client.call(&RemovePlugin { name }).await?;
+            tell(&dropped, format!("the plugin {} is removed", dropped.name), console)
+        }
+    }
+}
+
+fn list(plugins: &[AcmePlugin], console: &mut Console) -> Outcome {
+    if console.wants_json() || plugins.is_empty() {
+        return tell(&plugins, "no plugins: `peerage acme plugin add NAME TYPE` adds one", console);
+    }
+    let mut table = Table::new(&["NAME", "CHALLENGE", "CERTS", "FIELDS"]);
+    for AcmePlugin { name, challenge, fields, certs } in plugins {
+        table.row([
+            name.as_str(),
+            or_unknown(Some(challenge)),
+            &certs.len().to_string(),
+            &show::fields(fields),
+        ]);
+    }
+    console.table(&table)
+}
+
+async fn test(request: &TestPlugin, client: &Client, console: &mut Console) -> Outcome {
+    let TestPlugin { name, domain } = request;
+    let test = console.attend("looking for the challenge", client.call(request)).await?;
+    match console.wants_json() {
+        true => console.json(&test)?,
+        false => console.table(&show::findings(&test.findings))?,
+    }
+    if !test.passed {
+        let error = ApiError::new(ErrorCode::Failed, format!("{name} does not prove {domain}"));
+        return Err(error
+            .hint("correct what the nodes found, and test again; no CA was asked")
+            .into());
+    }
+    console.say(format_args!("{name} proves {domain}"));
+    Ok(())
+}

@@ -1,0 +1,94 @@
+//! Follows the steps of a certificate while nodes work on it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::Args;
+use peerage_api::certs::{Cert, CertInstance, CertState, GetCert};
+use peerage_api::members::ListMembers;
+use peerage_api::{ApiError, ErrorCode, Span};
+use tokio::time::{Instant, sleep};
+
+use super::show::{moment, step, word};
+use super::tell;
+use crate::{Client, Console, Outcome};
+
+/// The pause between two looks grows with the time that has passed, within these bounds.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Args)]
+pub(super) struct Waiting {
+    /// Return at once; the nodes go on by themselves
+    #[arg(long)]
+    no_wait: bool,
+    /// How long to follow the steps; then the command ends with 6, and the nodes go on
+    #[arg(long, value_name = "SPAN", default_value = "10m")]
+    timeout: Span,
+}
+
+/// Tells each step, and succeeds only where the certificate is deployed or disabled. With `on`, only the
+/// certificate of that node counts.
+pub(super) async fn follow(
+    mut cert: Cert,
+    on: Option<&str>,
+    waiting: &Waiting,
+    client: &Client,
+    console: &mut Console,
+) -> Outcome {
+    let name = cert.name.clone();
+    let look = format!("`peerage cert show {name}` tells more");
+    if waiting.no_wait {
+        return tell(&cert, format!("{name} is {}: {look}", word(cert.state)), console);
+    }
+    let on = match on {
+        Some(node) => Some(name_of(node, client).await),
+        None => None,
+    };
+    let on = on.as_deref();
+    let (begun, mut told) = (Instant::now(), BTreeMap::new());
+    while standing(&cert, on).0.is_under_way() && begun.elapsed() < waiting.timeout.duration() {
+        for instance in cert.instances.iter().filter(|instance| instance.state.is_under_way()) {
+            let CertInstance { node, holder, step: Some(done), .. } = instance else { continue };
+            if told.insert(node.clone(), *done) != Some(*done) {
+                let who = node.as_ref().or(holder.as_ref()).unwrap_or(&name);
+                console.say(format_args!("{who}: {}", step(*done)));
+            }
+        }
+        sleep((begun.elapsed() / 20).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        cert = client.call(&GetCert { name: name.clone() }).await?;
+    }
+    let (state, why) = standing(&cert, on);
+    let mut words = format!("{name} is {}", word(state));
+    if let (CertState::Valid, Some(until_ms)) = (cert.state, cert.until_ms) {
+        words +=
+            &format!(" until {}, on {} of {} nodes", moment(until_ms), cert.deployed, cert.nodes);
+    }
+    words.extend(why.map(|why| format!(": {why}")));
+    let error = match state {
+        CertState::Valid | CertState::Disabled => return tell(&cert, words, console),
+        _ if state.needs_person() => ApiError::new(ErrorCode::Failed, words)
+            .hint(format!("{look}, and `peerage cert order {name}` tries again now")),
+        _ => ApiError::new(ErrorCode::NotReached, words)
+            .hint(format!("the nodes go on by themselves: {look}")),
+    };
+    if console.wants_json() {
+        console.json(&cert)?;
+    }
+    Err(error.into())
+}
+
+/// The name of a node that was given by its name or by the beginning of its id.
+async fn name_of(node: &str, client: &Client) -> String {
+    let members = client.call(&ListMembers {}).await.unwrap_or_default();
+    let named = members.iter().find(|member| member.name.eq_ignore_ascii_case(node));
+    let meant = named.or_else(|| members.iter().find(|member| member.id.starts_with(node)));
+    meant.map_or(node, |member| &member.name).to_owned()
+}
+
+fn standing<'c>(cert: &'c Cert, on: Option<&str>) -> (CertState, Option<&'c str>) {
+    match cert.instances.iter().find(|instance| on.is_some() && instance.node.as_deref() == on) {
+        Some(instance) => (instance.state, instance.why.as_deref()),
+        None => (cert.state, cert.why.as_deref()),
+    }
+}

@@ -1,0 +1,181 @@
+//! Certificates, plans and findings as people read them.
+
+use std::time::Duration;
+
+use peerage_api::certs::{Cert, CertInstance, Cost, Deployment, Finding, Plan, Step};
+use peerage_api::settings::Fields;
+use peerage_api::{HowLong, Since};
+use serde::Serialize;
+
+use super::tell;
+use crate::table::Table;
+use crate::text::{bare, count, or_unknown, value};
+use crate::{Console, Outcome};
+
+/// How many instances are shown in full, the worst first. The table of nodes has all.
+const INSTANCES_MAX: usize = 5;
+
+pub(super) fn list(certs: &[Cert], console: &mut Console) -> Outcome {
+    if console.wants_json() || certs.is_empty() {
+        return tell(&certs, "no certificates: `peerage cert add NAME DOMAIN` adds one", console);
+    }
+    let mut table = Table::new(&["NAME", "STATE", "ENDS", "DEPLOYED", "CA", "NAMES", "MESSAGE"]);
+    for cert in certs {
+        let issuer = cert.fields.get("account").or(cert.fields.get("type")).map(bare);
+        let names = cert.fields.get("names").and_then(|names| names.as_array());
+        let names =
+            names.and_then(|names| names.split_first()).map(|(first, rest)| match rest.len() {
+                0 => bare(first),
+                more => format!("{} +{more}", bare(first)),
+            });
+        table.row([
+            cert.name.as_str(),
+            &word(cert.state),
+            or_unknown(cert.until_ms.map(moment).as_deref()),
+            &format!("{}/{}", cert.deployed, cert.nodes),
+            or_unknown(issuer.as_deref()),
+            or_unknown(names.as_deref()),
+            cert.why.as_deref().unwrap_or_default(),
+        ]);
+    }
+    console.table(&table)
+}
+
+pub(super) fn cert(cert: &Cert, console: &mut Console) -> Outcome {
+    if console.wants_json() {
+        return console.json(cert);
+    }
+    let mut head = Table::default();
+    head.row(["Certificate", &cert.name]);
+    head.row(["State", &word(cert.state)]);
+    if let Some(why) = &cert.why {
+        head.row(["Why", why]);
+    }
+    head.row(["Fields", &fields(&cert.fields)]);
+    let steps: &[Step] = match cert.fields.contains_key("account") {
+        true => &Step::ALL,
+        false => &[Step::Key, Step::Issued, Step::Deployed],
+    };
+    let mut tables = vec![head];
+    for one in cert.instances.iter().take(INSTANCES_MAX) {
+        tables.push(instance(one, steps));
+        if !one.findings.is_empty() {
+            tables.push(findings(&one.findings).indented(2));
+        }
+    }
+    tables.push(deployments(&cert.instances));
+    console.line(Vec::from_iter(tables.iter().map(Table::to_string)).join("\n").trim_end())
+}
+
+fn instance(instance: &CertInstance, steps: &[Step]) -> Table {
+    let mut table = Table::default();
+    table.row([instance.node.as_deref().unwrap_or("shared"), &word(instance.state)]);
+    table.row(["  Names", &instance.names.join(", ")]);
+    if let Some(leaf) = &instance.leaf {
+        table.row(["  Issuer", &leaf.issuer]);
+        table.row(["  Serial", &leaf.serial]);
+        table.row(["  Valid", &format!("{} to {}", moment(leaf.from_ms), moment(leaf.until_ms))]);
+    }
+    if let Some(next) = instance.next_ms.map(moment) {
+        let next = match instance.failures {
+            0 if instance.has_window => format!("{next}, in the CA's window"),
+            0 => next,
+            failures => format!("{next}, after {}", count(failures.into(), "failure")),
+        };
+        table.row(["  Next order", &next]);
+    }
+    if let Some(holder) = &instance.holder {
+        table.row(["  Ordered by", holder]);
+    }
+    if instance.step == Some(Step::Deployed) {
+        table.row(["  Steps", "all done"]);
+        return table;
+    }
+    for &one in steps {
+        let mark = if Some(one) <= instance.step { 'x' } else { ' ' };
+        table.row([
+            if one == Step::Key { "  Steps" } else { "" },
+            &format!("[{mark}] {}", step(one)),
+        ]);
+    }
+    table
+}
+
+fn deployments(instances: &[CertInstance]) -> Table {
+    let mut table = Table::new(&["NODE", "DEPLOYED", "SERIAL", "MESSAGE"]);
+    for instance in instances {
+        let own_why = instance.node.as_ref().and(instance.why.as_deref());
+        for Deployment { node, done, serial, fault } in &instance.deployments {
+            let (done, why) = (if *done { "yes" } else { "no" }, fault.as_deref().or(own_why));
+            table.row([
+                node.as_str(),
+                done,
+                or_unknown(serial.as_deref()),
+                why.unwrap_or_default(),
+            ]);
+        }
+    }
+    table
+}
+
+/// The pre-flight, with a row for what each node saw.
+pub(super) fn findings(findings: &[Finding]) -> Table {
+    let mut table = Table::new(&["SEEN FROM", "NAME", "LOOKED AT", "PRE-FLIGHT"]);
+    for Finding { from, name, target, fault } in findings {
+        table.row([from.as_str(), name, target, fault.as_deref().unwrap_or("passes")]);
+    }
+    table
+}
+
+pub(super) fn plan(plan: &Plan) -> Table {
+    let mut table = Table::default();
+    table.row([
+        "Certificates",
+        &format!("{}, of which {} to order", plan.certificates, plan.orders),
+    ]);
+    table.row(["Names of one", &plan.example.join(", ")]);
+    for Cost { limit, subject, needed, left, .. } in &plan.costs {
+        table.row([
+            "Limit",
+            &format!("{}: {subject} needs {needed}, and has {left} left", limit.words()),
+        ]);
+    }
+    let takes = match (plan.seconds, plan.days) {
+        (0, _) => "no wait: no known limit holds it up".to_owned(),
+        (seconds, 0 | 1) => HowLong(Duration::from_secs(seconds)).to_string(),
+        (_, days) => count(days, "day"),
+    };
+    table.row(["Takes", &takes]);
+    if let Some(cheaper) = &plan.cheaper {
+        table.row(["Cheaper", cheaper]);
+    }
+    table
+}
+
+pub(super) fn step(step: Step) -> &'static str {
+    match step {
+        Step::Key => "the key is made",
+        Step::Queued => "the order is queued",
+        Step::Permitted => "the limits allow it",
+        Step::Ordered => "the CA has opened the order",
+        Step::Challenged => "the challenges are known",
+        Step::Checked => "the pre-flight is over",
+        Step::Validated => "the CA has validated all names",
+        Step::Issued => "the certificate is issued",
+        Step::Deployed => "its nodes have deployed it",
+    }
+}
+
+pub(super) fn fields(fields: &Fields) -> String {
+    Vec::from_iter(fields.iter().map(|(field, set)| format!("{field}={}", value(set)))).join(" ")
+}
+
+/// The word that the api has for a state.
+pub(super) fn word(state: impl Serialize) -> String {
+    bare(&serde_json::to_value(state).unwrap_or_default())
+}
+
+/// A time in milliseconds since 1970 as RFC 3339, to the second.
+pub(super) fn moment(at_ms: u64) -> String {
+    Since::At(at_ms / 1000 * 1000).to_string().replace(".000", "")
+}

@@ -1,0 +1,183 @@
+//! What a shell offers behind Tab: the commands and options by themselves, and here the paths, fields and
+//! nodes that the agent knows.
+
+use std::collections::BTreeSet;
+use std::env;
+use std::ffi::OsStr;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use clap::CommandFactory;
+use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate};
+use peerage_api::certs::{DIRECTORIES, ListAccounts, ListCerts, ListPlugins};
+use peerage_api::members::ListMembers;
+use peerage_api::schema::ListSections;
+use peerage_api::settings::{GetDocument, ListDocuments};
+use peerage_api::{Ends, Operation, Output};
+
+use super::{Client, CommandLine};
+
+/// How long a person waits behind Tab at most.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The agent's socket. A completer is a plain function, which nobody can hand anything.
+static SOCKET: OnceLock<PathBuf> = OnceLock::new();
+
+/// Answers a shell that asks what could come next, and ends the process; does nothing where no shell
+/// asks.
+pub fn answer_shell(socket: PathBuf) {
+    let _ = SOCKET.set(socket);
+    CompleteEnv::with_factory(CommandLine::command).complete();
+}
+
+/// Offers the names of the members.
+pub(super) fn nodes() -> ArgValueCompleter {
+    ArgValueCompleter::new(|current: &OsStr| {
+        let members = ask(&ListMembers {}).unwrap_or_default();
+        offered(
+            members.into_iter().map(|member| (member.name, member.state.word().to_owned())),
+            current,
+        )
+    })
+}
+
+/// Offers the paths of the documents, and the sections in which others can be made.
+pub(super) fn paths() -> ArgValueCompleter {
+    ArgValueCompleter::new(|current: &OsStr| {
+        let prefix = current.to_string_lossy().into_owned();
+        let documents =
+            ask(&ListDocuments { prefix, ..ListDocuments::default() }).unwrap_or_default();
+        let documents = documents.into_iter().map(|document| (document.path, String::new()));
+        let sections = ask(&ListSections::default()).unwrap_or_default().into_iter();
+        let sections = sections.map(|section| match section.id {
+            Some(_) => (format!("{}/", section.name), section.about),
+            None => (section.name, section.about),
+        });
+        offered(documents.chain(sections), current)
+    })
+}
+
+/// Offers the sections of the settings.
+pub(super) fn sections() -> ArgValueCompleter {
+    ArgValueCompleter::new(|current: &OsStr| {
+        let sections = ask(&ListSections::default()).unwrap_or_default().into_iter();
+        offered(sections.map(|section| (section.name, section.about)), current)
+    })
+}
+
+/// Offers the fields of the document that stands before them in the command line.
+pub(super) fn fields() -> ArgValueCompleter {
+    ArgValueCompleter::new(|current: &OsStr| offered(fields_of_document().into_iter(), current))
+}
+
+/// As [`fields`], with an `=` behind each.
+pub(super) fn assignments() -> ArgValueCompleter {
+    ArgValueCompleter::new(|current: &OsStr| {
+        let fields = fields_of_document().into_iter();
+        offered(fields.map(|(name, about)| (format!("{name}="), about)), current)
+    })
+}
+
+/// Offers the fields of all types of a section, with an `=` behind each.
+pub(super) fn assignments_of(section: &'static str) -> ArgValueCompleter {
+    ArgValueCompleter::new(move |current: &OsStr| {
+        let sections = ask(&ListSections { section: section.to_owned() }).unwrap_or_default();
+        let own = sections.iter().flat_map(|section| &section.types).flat_map(|one| &one.fields);
+        let all = own.chain(sections.iter().flat_map(|section| &section.fields));
+        let all = all.map(|field| (format!("{}=", field.name), field.about.clone()));
+        offered(BTreeSet::from_iter(all).into_iter(), current)
+    })
+}
+
+/// Offers the types of a section.
+pub(super) fn types_of(section: &'static str) -> ArgValueCompleter {
+    names(move || {
+        let sections = ask(&ListSections { section: section.to_owned() })?.into_iter();
+        Some(sections.flat_map(|section| section.types).map(|one| one.name).collect())
+    })
+}
+
+/// Offers the certificates.
+pub(super) fn certs() -> ArgValueCompleter {
+    names(|| Some(ask(&ListCerts {})?.into_iter().map(|cert| cert.name).collect()))
+}
+
+/// Offers the ACME plugins.
+pub(super) fn plugins() -> ArgValueCompleter {
+    names(|| Some(ask(&ListPlugins {})?.into_iter().map(|plugin| plugin.name).collect()))
+}
+
+/// Offers the ACME accounts.
+pub(super) fn accounts() -> ArgValueCompleter {
+    names(account_names)
+}
+
+/// Offers the ACME accounts, and the Data Center's own CA.
+pub(super) fn issuers() -> ArgValueCompleter {
+    names(|| Some([account_names()?, vec!["internal".to_owned()]].concat()))
+}
+
+/// Offers the CAs that are known by name.
+pub(super) fn directories() -> ArgValueCompleter {
+    names(|| Some(DIRECTORIES.map(|(name, _)| name.to_owned()).into()))
+}
+
+fn account_names() -> Option<Vec<String>> {
+    Some(ask(&ListAccounts {})?.into_iter().map(|account| account.name).collect())
+}
+
+fn names(all: impl Fn() -> Option<Vec<String>> + Send + Sync + 'static) -> ArgValueCompleter {
+    ArgValueCompleter::new(move |current: &OsStr| {
+        offered(all().into_iter().flatten().map(|name| (name, String::new())), current)
+    })
+}
+
+/// The fields that the document has, and those that its section knows.
+fn fields_of_document() -> BTreeSet<(String, String)> {
+    let words: Vec<String> =
+        env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+    let behind_settings = words.iter().skip_while(|word| *word != "settings").skip(2);
+    let Some(path) = behind_settings.clone().find(|word| !word.starts_with('-')) else {
+        return BTreeSet::new();
+    };
+    let document = ask(&GetDocument { path: path.clone(), ..GetDocument::default() });
+    let fields = document.map(|document| document.fields).unwrap_or_default();
+    let of_type = fields.get("type").and_then(|name| name.as_str()).map(str::to_owned);
+    let typed = words.iter().find_map(|word| word.strip_prefix("type=").map(str::to_owned));
+    let of_type = typed.or(of_type);
+    let section =
+        ask(&ListSections { section: path.clone() }).unwrap_or_default().into_iter().next();
+    let Some(section) = section else {
+        return fields.into_keys().map(|field| (field, String::new())).collect();
+    };
+    let own = section.types.iter().filter(|one| Some(&one.name) == of_type.as_ref());
+    let known = own.flat_map(|one| &one.fields).chain(&section.fields);
+    let mut known: BTreeSet<_> =
+        known.map(|field| (field.name.clone(), field.about.clone())).collect();
+    if !section.types.is_empty() {
+        known.insert(("type".to_owned(), "What it is".to_owned()));
+    }
+    known
+}
+
+fn offered(
+    all: impl Iterator<Item = (String, String)>,
+    current: &OsStr,
+) -> Vec<CompletionCandidate> {
+    let current = current.to_string_lossy();
+    let fitting = all.filter(|(value, _)| value.starts_with(&*current));
+    let candidate = |(value, about): (String, String)| {
+        let about = (!about.is_empty()).then(|| about.into());
+        CompletionCandidate::new(value).help(about)
+    };
+    fitting.map(candidate).collect()
+}
+
+/// Asks the agent; nothing where it does not answer at once.
+fn ask<O: Operation<Answer: Ends>>(operation: &O) -> Option<Output<O>> {
+    let client = Client::new(SOCKET.get()?);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+    runtime
+        .block_on(async { tokio::time::timeout(PATIENCE, client.call(operation)).await.ok()?.ok() })
+}

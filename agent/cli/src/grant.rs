@@ -1,0 +1,149 @@
+//! `peerage grant`: who has which role, and where.
+
+use clap::{Args, Subcommand};
+use peerage_api::Span;
+use peerage_api::access::{AddGrant, Grant, ListGrants, RemoveGrant};
+
+use super::table::Table;
+use super::text::or_unknown;
+use super::{Client, Console, Outcome};
+
+/// Grant roles, or forbid them.
+#[derive(Debug, Subcommand)]
+pub enum GrantCommand {
+    /// Grant a role on a path, or forbid it
+    Add(AddArgs),
+    /// List the grants
+    List,
+    /// End a grant
+    Remove {
+        /// Its id, or the first eight digits of it, or such as default:others
+        id: String,
+        /// Only try how it is without it: after this time, such as 60s, it holds again by itself
+        /// [default: end it for good]
+        #[arg(long = "for", value_name = "SPAN")]
+        lasts: Option<Span>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct AddArgs {
+    /// To whom: user:NAME, group:NAME, token:NAME, or local:group and local:others for the users of
+    /// the hosts, with @NODE for one host
+    #[arg(long, value_name = "WHOM")]
+    to: String,
+    /// The role; `peerage role list` shows them
+    #[arg(long, value_name = "ROLE")]
+    role: String,
+    /// Where, such as / for everything, /settings/storage, /nodes/pve-1
+    #[arg(long, value_name = "PATH")]
+    path: String,
+    /// Not below the path
+    #[arg(long)]
+    no_propagate: bool,
+    /// After how long it ends by itself, such as 2h [default: never]
+    #[arg(long, value_name = "SPAN")]
+    until: Option<Span>,
+    /// Why
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    /// Take the rights of the role away there, whoever grants them
+    #[arg(long)]
+    forbid: bool,
+}
+
+pub(super) async fn run(command: GrantCommand, client: &Client, console: &mut Console) -> Outcome {
+    match command {
+        GrantCommand::Add(args) => {
+            let AddArgs { to, role, path, no_propagate, until, reason, forbid } = args;
+            let propagate = !no_propagate;
+            let request = AddGrant { to, role, path, propagate, until, reason, forbid };
+            let grant = client.call(&request).await?;
+            told(&grant, "", console)?;
+            if !console.wants_json() {
+                tell_of_default(&grant, console);
+            }
+            Ok(())
+        }
+        GrantCommand::List => list(client, console).await,
+        GrantCommand::Remove { id, lasts } => {
+            let before = match lasts {
+                Some(lasts) => format!("does not count for {lasts}: "),
+                None => "ended: ".to_owned(),
+            };
+            told(&client.call(&RemoveGrant { id, try_for: lasts }).await?, &before, console)
+        }
+    }
+}
+
+/// Tells that a grant to the users of hosts takes the place of what they had by default.
+fn tell_of_default(grant: &Grant, console: &mut Console) {
+    let whom = grant.to.split('@').next().unwrap_or_default();
+    let role = match whom {
+        "local:group" => "Administrator",
+        "local:others" => "Auditor",
+        _ => return,
+    };
+    // A grant that ends, or holds on / alone, gives less than the default, too.
+    let is_as_much = grant.role == role && grant.until.is_none() && grant.propagate;
+    if grant.path == "/" && !grant.forbid && !is_as_much {
+        console.say(format_args!(
+            "what {whom} had by default holds no more; if they are to keep it:\n  peerage grant add --to \
+             {} --role {role} --path /",
+            grant.to
+        ));
+    }
+}
+
+async fn list(client: &Client, console: &mut Console) -> Outcome {
+    let grants = client.call(&ListGrants {}).await?;
+    if console.wants_json() {
+        return console.json(&grants);
+    }
+    let mut table = Table::new(&["ID", "TO", "ROLE", "PATH", "UNTIL", "BY", "REASON"]);
+    for grant in &grants {
+        table.row([
+            id(grant),
+            &grant.to,
+            &role(grant),
+            &path(grant),
+            or_unknown(grant.until.as_deref()),
+            or_unknown(grant.by.as_deref()),
+            grant.reason.as_deref().unwrap_or(""),
+        ]);
+    }
+    console.table(&table)
+}
+
+/// What `peerage grant remove` takes.
+fn id(grant: &Grant) -> &str {
+    if grant.id.contains(':') { &grant.id } else { grant.id.get(..8).unwrap_or(&grant.id) }
+}
+
+fn role(grant: &Grant) -> String {
+    let ended = match (&grant.rests_until, grant.expired) {
+        (Some(until), _) => format!(" (not until {until})"),
+        (None, true) => " (over)".to_owned(),
+        (None, false) => String::new(),
+    };
+    format!("{}{}{ended}", if grant.forbid { "not " } else { "" }, grant.role)
+}
+
+fn path(grant: &Grant) -> String {
+    format!("{}{}", grant.path, if grant.propagate { "" } else { " (only)" })
+}
+
+fn told(grant: &Grant, before: &str, console: &mut Console) -> Outcome {
+    if console.wants_json() {
+        return console.json(grant);
+    }
+    let until = grant.until.as_ref().map_or_else(String::new, |until| format!(" until {until}"));
+    console.say(format_args!(
+        "{before}{}: {} {} on {}{until}",
+        id(grant),
+        grant.to,
+        role(grant),
+        path(grant)
+    ));
+    Ok(())
+}

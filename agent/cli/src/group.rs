@@ -1,0 +1,205 @@
+//! `peerage group` and `peerage role`.
+
+use clap::Subcommand;
+use peerage_api::access::{
+    AddGroup, AddRole, Gone, Group, ListGroups, ListRoles, RemoveGroup, RemoveRole, Role, SetGroup,
+    SetRole,
+};
+use peerage_api::{ApiError, ErrorCode};
+
+use super::table::Table;
+use super::{Client, Console, Outcome};
+
+/// Manage the groups of users.
+#[derive(Debug, Subcommand)]
+pub enum GroupCommand {
+    /// Add a group
+    Add {
+        /// Its name
+        name: String,
+        /// Put it into this group; may be repeated
+        #[arg(long, value_name = "GROUP")]
+        group: Vec<String>,
+        /// Note this beside it
+        #[arg(long, value_name = "TEXT")]
+        comment: Option<String>,
+    },
+    /// List the groups, with all users in them
+    List,
+    /// Change a group
+    Set {
+        /// Its name, or its id
+        group: String,
+        /// Its new name
+        #[arg(long, value_name = "NAME")]
+        name: Option<String>,
+        /// Note this beside it; an empty text takes the note away
+        #[arg(long, value_name = "TEXT")]
+        comment: Option<String>,
+        /// Put it into this group; may be repeated
+        #[arg(long, visible_alias = "group", value_name = "GROUP")]
+        join: Vec<String>,
+        /// Take it out of this group; may be repeated
+        #[arg(long, value_name = "GROUP")]
+        quit: Vec<String>,
+    },
+    /// Remove a group for good, with the grants to it; its users stay
+    Remove {
+        /// Its name, or its id
+        name: String,
+    },
+}
+
+pub(super) async fn run(command: GroupCommand, client: &Client, console: &mut Console) -> Outcome {
+    match command {
+        GroupCommand::Add { name, group, comment } => {
+            let group = client.call(&AddGroup { name, comment, groups: group }).await?;
+            done(&group, "is added", console)
+        }
+        GroupCommand::List => list(client, console).await,
+        GroupCommand::Set { group, name, comment, join, quit } => {
+            let request = SetGroup { group, name, comment, join, quit };
+            if request == (SetGroup { group: request.group.clone(), ..SetGroup::default() }) {
+                return nothing_to_change("group");
+            }
+            let group = client.call(&request).await?;
+            done(&group, "is changed", console)
+        }
+        GroupCommand::Remove { name } => {
+            let gone = client.call(&RemoveGroup { group: name }).await?;
+            removed(&gone, "group", console)
+        }
+    }
+}
+
+/// The failure where a command to change something says no change.
+pub(super) fn nothing_to_change(what: &str) -> Outcome {
+    let message = "it is not said what to change";
+    let hint = format!("`peerage {what} set --help` tells what can be changed");
+    Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into())
+}
+
+async fn list(client: &Client, console: &mut Console) -> Outcome {
+    let groups = client.call(&ListGroups {}).await?;
+    if console.wants_json() {
+        return console.json(&groups);
+    }
+    if groups.is_empty() {
+        console.say("no groups: `peerage group add NAME` adds one");
+        return Ok(());
+    }
+    let mut table = Table::new(&["NAME", "IN", "USERS", "COMMENT"]);
+    for group in &groups {
+        table.row([
+            group.name.as_str(),
+            &group.groups.join(" "),
+            &group.users.join(" "),
+            group.comment.as_deref().unwrap_or(""),
+        ]);
+    }
+    console.table(&table)
+}
+
+fn done(group: &Group, what: &str, console: &mut Console) -> Outcome {
+    if console.wants_json() {
+        return console.json(group);
+    }
+    console.say(format_args!("the group {} {what}", group.name));
+    Ok(())
+}
+
+/// Says what was removed, and what went with it.
+pub(super) fn removed(gone: &Gone, what: &str, console: &mut Console) -> Outcome {
+    if console.wants_json() {
+        return console.json(gone);
+    }
+    let with_it = match gone.ended {
+        0 => String::new(),
+        1 => ", with a grant or a token".to_owned(),
+        ended => format!(", with {ended} grants and tokens"),
+    };
+    console.say(format_args!("the {what} {} is removed{with_it}", gone.name));
+    Ok(())
+}
+
+/// Manage roles, which are sets of rights.
+#[derive(Debug, Subcommand)]
+pub enum RoleCommand {
+    /// Add a role
+    Add {
+        /// Its name
+        name: String,
+        /// Its rights, such as settings.audit; `peerage role list` shows all
+        #[arg(required = true)]
+        rights: Vec<String>,
+        /// Note this beside it
+        #[arg(long, value_name = "TEXT")]
+        comment: Option<String>,
+    },
+    /// List the roles with their rights
+    List,
+    /// Change a role that is not built in
+    Set {
+        /// Its name, or its id
+        role: String,
+        /// All its rights from now on; without any they stay
+        rights: Vec<String>,
+        /// Its new name
+        #[arg(long, value_name = "NAME")]
+        name: Option<String>,
+        /// Note this beside it; an empty text takes the note away
+        #[arg(long, value_name = "TEXT")]
+        comment: Option<String>,
+    },
+    /// Remove a role that is not built in, with the grants of it
+    Remove {
+        /// Its name, or its id
+        name: String,
+    },
+}
+
+pub(super) async fn run_role(
+    command: RoleCommand,
+    client: &Client,
+    console: &mut Console,
+) -> Outcome {
+    match command {
+        RoleCommand::Add { name, rights, comment } => {
+            let role = client.call(&AddRole { name, comment, rights }).await?;
+            role_done(&role, "is added", console)
+        }
+        RoleCommand::List => {
+            let roles = client.call(&ListRoles {}).await?;
+            if console.wants_json() {
+                return console.json(&roles);
+            }
+            let mut table = Table::new(&["NAME", "COMMENT", "RIGHTS"]);
+            for role in &roles {
+                let comment = role.comment.as_deref().unwrap_or("");
+                table.row([role.name.as_str(), comment, &role.rights.join(" ")]);
+            }
+            console.table(&table)
+        }
+        RoleCommand::Set { role, rights, name, comment } => {
+            let rights = (!rights.is_empty()).then_some(rights);
+            let request = SetRole { role, name, comment, rights };
+            if request == (SetRole { role: request.role.clone(), ..SetRole::default() }) {
+                return nothing_to_change("role");
+            }
+            let role = client.call(&request).await?;
+            role_done(&role, "is changed", console)
+        }
+        RoleCommand::Remove { name } => {
+            let gone = client.call(&RemoveRole { role: name }).await?;
+            removed(&gone, "role", console)
+        }
+    }
+}
+
+fn role_done(role: &Role, what: &str, console: &mut Console) -> Outcome {
+    if console.wants_json() {
+        return console.json(role);
+    }
+    console.say(format_args!("the role {} {what}: {}", role.name, role.rights.join(" ")));
+    Ok(())
+}

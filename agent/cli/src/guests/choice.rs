@@ -1,0 +1,100 @@
+//! Which guests a command means: those that it names, or those of a target.
+
+use peerage_api::guests::{GetTree, Guest, GuestName, ListGuests};
+use peerage_api::target::Target;
+use peerage_api::{ApiError, ErrorCode};
+
+use super::rows::say_troubles;
+use crate::{Client, Console, Outcome};
+
+/// The guest of a name `NODE/[ENGINE:]NAME`.
+///
+/// # Errors
+/// There is none, or there are several; the error names them.
+pub(super) async fn one(text: &str, client: &Client) -> Result<Guest, ApiError> {
+    let name: GuestName = text.parse().map_err(usage)?;
+    let guests = client.call(&ListGuests { target: format!("node:{}", name.node) }).await?;
+    match name.among(&guests)[..] {
+        [guest] => Ok(guest.clone()),
+        [] => Err(ApiError::new(
+            ErrorCode::NotFound,
+            format!("no guest {text} is known that you may look at"),
+        )
+        .hint(format!(
+            "`peerage guests --on {}` lists them, and tells of engines that do not answer",
+            name.node
+        ))),
+        ref several => {
+            let full = |guest: &&Guest| format!("{}/{}:{}", guest.node, guest.engine, guest.key);
+            let all = several.iter().map(full).collect::<Vec<_>>().join(" or ");
+            Err(usage(format!("{text} names {} guests: say {all}", several.len())))
+        }
+    }
+}
+
+/// The guests that a command means.
+pub(super) struct Choice {
+    pub(super) guests: Vec<Guest>,
+    /// Whether a target has chosen them, and not their names.
+    pub(super) is_target: bool,
+    /// The nodes that may have further guests of the target.
+    unknown: Vec<String>,
+}
+
+impl Choice {
+    /// How a command ends that has done all for these guests.
+    pub(super) fn end(&self) -> Outcome {
+        if self.unknown.is_empty() {
+            return Ok(());
+        }
+        let message =
+            format!("the guests of {} are not known, and were left out", self.unknown.join(", "));
+        Err(ApiError::new(ErrorCode::Failed, message)
+            .hint("ask again, or name the nodes that you mean with node:NAME")
+            .into())
+    }
+}
+
+/// The guests of several names, or of a target.
+///
+/// # Errors
+/// As [`one`]; or the words are neither names nor a target whose terms all have keys.
+pub(super) async fn several(
+    words: &[String],
+    client: &Client,
+    console: &mut Console,
+) -> Result<Choice, ApiError> {
+    // The value of a term may have a slash, as the name of an image does.
+    let is_name = |word: &String| word.split_once('/').is_some_and(|(node, _)| !node.contains(':'));
+    if words.iter().all(is_name) {
+        let mut guests: Vec<Guest> = Vec::new();
+        for word in words {
+            let guest = one(word, client).await?;
+            if !guests.iter().any(|other| other.resource() == guest.resource()) {
+                guests.push(guest);
+            }
+        }
+        return Ok(Choice { guests, is_target: false, unknown: Vec::new() });
+    }
+    let target = words.join(" ");
+    if words.iter().any(is_name) || !Target::of_guests(&target).map_err(usage)?.is_explicit() {
+        let message = format!(
+            "{target:?} is neither names such as NODE/NAME, nor a target such as tag:prod name:web-*"
+        );
+        return Err(usage(message).hint("`peerage who-has NAME` tells on which node a guest is"));
+    }
+    let tree = client.call(&GetTree { target: target.clone(), bare: false }).await?;
+    say_troubles(&tree, console);
+    let unknown =
+        tree.iter().filter(|branch| !branch.known).map(|branch| branch.name.clone()).collect();
+    match tree.into_iter().flat_map(|branch| branch.guests).collect::<Vec<_>>() {
+        guests if guests.is_empty() => {
+            Err(ApiError::new(ErrorCode::NotFound, format!("no guest fits {target}")))
+        }
+        guests => Ok(Choice { guests, is_target: true, unknown }),
+    }
+}
+
+pub(super) fn usage(message: String) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, message)
+}

@@ -1,0 +1,252 @@
+//! `peerage guest`: one guest, or several at once.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use clap::{Args, Subcommand};
+use futures_util::{StreamExt as _, stream};
+use peerage_api::guests::{Action, GetGuest, Guest, GuestDetail, Need, PowerGuest, TagGuest};
+use peerage_api::{ApiError, ErrorCode, Span};
+use serde_json::json;
+
+use super::choice;
+use super::rows::{cpu, memory, since, state, table};
+use crate::table::Table;
+use crate::text::{count, one_line, or_unknown};
+use crate::{Client, Console, Outcome};
+
+/// How many guests are asked at once.
+const AT_ONCE: usize = 8;
+
+pub(crate) const EXAMPLES: &str = "\
+Examples:
+  peerage guest show pve-1/web
+  peerage guest restart pve-1/docker:web pve-2/web
+  peerage guest stop tag:test state:running --dry-run
+  peerage guest tag pve-1/web --add prod";
+
+#[derive(Debug, Subcommand)]
+pub enum GuestCommand {
+    /// Tell all that is known of a guest
+    Show {
+        /// The guest, as NODE/NAME or NODE/ENGINE:NAME
+        guest: String,
+    },
+    /// Start guests
+    Start(PowerArgs),
+    /// Ask guests to shut down, and wait until they have
+    ///
+    /// A guest that goes on is told as a failure, and is not killed. Only Docker and Podman kill a container after
+    /// its stop timeout, and the answer says so.
+    Stop(PowerArgs),
+    /// Ask guests to shut down and start again
+    Restart(PowerArgs),
+    /// End guests at once; what they have not written is lost
+    Kill(PowerArgs),
+    /// Give guests no more processor time
+    Pause(PowerArgs),
+    /// Let paused guests go on
+    Resume(PowerArgs),
+    /// Give tags to guests, or take tags away
+    Tag {
+        /// Guests as NODE/[ENGINE:]NAME, or a target such as node:pve-1 name:web-*
+        #[arg(required = true)]
+        guests: Vec<String>,
+        #[command(flatten)]
+        tags: TagArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct PowerArgs {
+    /// Guests as NODE/[ENGINE:]NAME, or a target such as tag:prod state:running
+    #[arg(required = true)]
+    guests: Vec<String>,
+    /// How long each guest is given, up to 1h [default: 60s; for Docker and Podman the container's stop timeout]
+    #[arg(long, value_name = "SPAN")]
+    timeout: Option<Span>,
+    /// An id for this action: asked again with the same id, it is not done again
+    #[arg(long, value_name = "ID")]
+    operation: Option<String>,
+    /// Only show the guests that are meant
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask before the guests of a target, on a terminal
+    #[arg(long, short)]
+    yes: bool,
+}
+
+#[derive(Debug, Args)]
+#[group(required = true)]
+pub struct TagArgs {
+    /// A tag to give; several with commas
+    #[arg(long, value_name = "TAG", value_delimiter = ',')]
+    pub(super) add: Vec<String>,
+    /// A tag to take away; several with commas
+    #[arg(long, value_name = "TAG", value_delimiter = ',')]
+    pub(super) remove: Vec<String>,
+}
+
+pub(crate) async fn run(command: GuestCommand, client: &Client, console: &mut Console) -> Outcome {
+    let (action, args) = match command {
+        GuestCommand::Show { guest } => return show(&guest, client, console).await,
+        GuestCommand::Tag { guests, tags } => return tag(&guests, tags, client, console).await,
+        GuestCommand::Start(args) => (Action::Start, args),
+        GuestCommand::Stop(args) => (Action::Stop, args),
+        GuestCommand::Restart(args) => (Action::Restart, args),
+        GuestCommand::Kill(args) => (Action::Kill, args),
+        GuestCommand::Pause(args) => (Action::Pause, args),
+        GuestCommand::Resume(args) => (Action::Resume, args),
+    };
+    power(action, args, client, console).await
+}
+
+async fn show(name: &str, client: &Client, console: &mut Console) -> Outcome {
+    let Guest { node_id, engine, key, .. } = choice::one(name, client).await?;
+    let detail = client.call(&GetGuest { node: node_id, engine, key }).await?;
+    if console.wants_json() {
+        return console.json(&detail);
+    }
+    let GuestDetail { guest, path, trouble, effects, events, .. } = &detail;
+    let mut table = Table::new(&[]);
+    let since = guest.since.as_ref().zip(since(guest)).map(|(at, age)| format!("{at} ({age})"));
+    for (name, value) in [
+        ("name", Some(guest.full_name())),
+        ("id", Some(guest.id.clone())),
+        ("kind", Some(guest.kind.word().to_owned())),
+        ("state", Some(state(guest))),
+        ("since", since),
+        ("cpu", Some(cpu(guest))),
+        ("memory", Some(memory(guest))),
+        ("addresses", Some(guest.addresses.join(" "))),
+        ("macs", Some(guest.macs.join(" "))),
+        ("image", guest.image.clone()),
+        ("managed by", guest.managed_by.as_ref().map(ToString::to_string)),
+        ("tags", Some(guest.tags.join(","))),
+        ("member", guest.member.clone()),
+        ("rights on", Some(path.clone())),
+        ("stop", effects.get(Action::Stop.word()).cloned()),
+    ] {
+        table.row([name, or_unknown(value.as_deref())]);
+    }
+    for moment in events {
+        let at = UNIX_EPOCH
+            + Duration::from_secs(u64::from(u32::try_from(moment.at_ms / 1000).unwrap_or(0)));
+        table.row([
+            "event",
+            &format!("{} {}", humantime::format_rfc3339_seconds(at), moment.message),
+        ]);
+    }
+    trouble.iter().for_each(|trouble| console.say(trouble));
+    console.table(&table)
+}
+
+async fn power(action: Action, args: PowerArgs, client: &Client, console: &mut Console) -> Outcome {
+    let choice = choice::several(&args.guests, client, console).await?;
+    let (mut guests, is_target) = (choice.guests.clone(), choice.is_target);
+    if is_target {
+        guests.retain(|guest| {
+            guest.age_s.is_some() || action.need(guest.engine, guest.state) != Need::Nothing
+        });
+    }
+    if args.dry_run {
+        console.say(format_args!("this would {action} {}", count(guests.len() as u64, "guest")));
+        return if console.wants_json() {
+            console.json(&guests)
+        } else {
+            console.table(&table(&guests))
+        };
+    }
+    let question = format!("{action} {}?", count(guests.len() as u64, "guest"));
+    if is_target
+        && !guests.is_empty()
+        && !args.yes
+        && console.can_ask()
+        && !console.confirm(&table(&guests), &question)?
+    {
+        return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
+    }
+    let ask = async |guest: &Guest| {
+        let (node, engine, key) = (guest.node_id.clone(), guest.engine, guest.key.clone());
+        client
+            .call(&PowerGuest {
+                node,
+                engine,
+                key,
+                action,
+                timeout: args.timeout,
+                operation: args.operation.clone(),
+            })
+            .await
+    };
+    let doing = format!("waiting for the {action}");
+    if let ([guest], false) = (&guests[..], is_target) {
+        let powered = console.attend(&doing, ask(guest)).await?;
+        console.say(format_args!("{}: {}", powered.guest, powered.message));
+        return if console.wants_json() { console.json(&powered) } else { Ok(()) };
+    }
+    let mut outcomes = stream::iter(&guests)
+        .map(async |guest| (guest, ask(guest).await))
+        .buffer_unordered(AT_ONCE);
+    let (mut told, mut failed) = (Vec::new(), 0);
+    while let Some((guest, outcome)) = console.attend(&doing, outcomes.next()).await {
+        let name = guest.full_name();
+        match outcome {
+            Ok(powered) => {
+                console.say(format_args!("{name}: {}", powered.message));
+                told.push(json!(powered));
+            }
+            Err(error) => {
+                let hint = error.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
+                console.say(format_args!(
+                    "{name}: FAILED: {}{hint}",
+                    error.message.trim_start_matches(&format!("{name}: "))
+                ));
+                told.push(json!({"guest": name, "action": action, "error": error}));
+                failed += 1;
+            }
+        }
+    }
+    if console.wants_json() {
+        console.json(&told)?;
+    } else if guests.is_empty() {
+        console.say("nothing is to be done");
+    }
+    match failed {
+        0 => choice.end(),
+        _ => Err(ApiError::new(
+            ErrorCode::Failed,
+            format!("the {action} failed for {failed} of {} guests", guests.len()),
+        )
+        .into()),
+    }
+}
+
+async fn tag(
+    words: &[String],
+    TagArgs { add, remove }: TagArgs,
+    client: &Client,
+    console: &mut Console,
+) -> Outcome {
+    let (mut all, choice) = (Vec::new(), choice::several(words, client, console).await?);
+    for Guest { node_id, engine, key, .. } in choice.guests.clone() {
+        let tagged = client
+            .call(&TagGuest {
+                node: node_id,
+                engine,
+                key,
+                add: add.clone(),
+                remove: remove.clone(),
+            })
+            .await?;
+        console.say(format_args!(
+            "{}: {}",
+            one_line(&tagged.name),
+            or_unknown(Some(&tagged.tags.join(",")))
+        ));
+        all.push(tagged);
+    }
+    if console.wants_json() {
+        console.json(&all)?;
+    }
+    choice.end()
+}

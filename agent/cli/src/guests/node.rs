@@ -1,0 +1,168 @@
+//! `peerage node`: maintenance, and the tags of nodes.
+
+use clap::{Args, Subcommand};
+use peerage_api::guests::{DrainNode, DrainReport, ResumeNode, StepOutcome, TagNode};
+use peerage_api::members::ListMembers;
+use peerage_api::target::Target;
+use peerage_api::{ApiError, ErrorCode, Span};
+
+use super::choice::usage;
+use super::guest::TagArgs;
+use crate::completion::nodes;
+use crate::table::Table;
+use crate::text::{count, or_unknown};
+use crate::{Client, Console, Outcome};
+
+#[derive(Debug, Subcommand)]
+pub enum NodeCommand {
+    /// Put a node into maintenance, and stop its guests one after the other
+    ///
+    /// Nobody is alarmed about a node in maintenance. The node goes on when this command is ended; `peerage node
+    /// resume` interrupts it. Guests of Swarm, Kubernetes and Proxmox HA are left to these.
+    Drain {
+        #[command(flatten)]
+        args: MaintenanceArgs,
+        /// Why, for those who see the node in maintenance
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+        /// How long each guest is given, up to 1h [default: as for `peerage guest stop`]
+        #[arg(long, value_name = "SPAN")]
+        timeout: Option<Span>,
+        /// Do not ask, on a terminal
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Start the guests that a drain has stopped, and end the maintenance
+    Resume(MaintenanceArgs),
+    /// Give tags to nodes, or take tags away
+    Tag {
+        /// Names of nodes, or a target such as name:pve-* state:alive
+        #[arg(required = true, add = nodes())]
+        nodes: Vec<String>,
+        #[command(flatten)]
+        tags: TagArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct MaintenanceArgs {
+    /// Its name, its id, or the beginning of its id
+    #[arg(add = nodes())]
+    node: String,
+    /// Only show what would be done
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not wait for the guests
+    #[arg(long)]
+    detach: bool,
+    /// Touch no guest: only set or take the mark, also of a node that is down
+    #[arg(long)]
+    mark_only: bool,
+}
+
+pub(crate) async fn run(command: NodeCommand, client: &Client, console: &mut Console) -> Outcome {
+    match command {
+        NodeCommand::Drain { args, reason, timeout, yes } => {
+            let MaintenanceArgs { node, dry_run, detach, mark_only } = args;
+            let request = DrainNode {
+                node,
+                dry_run,
+                reason: reason.unwrap_or_default(),
+                timeout,
+                detach,
+                mark_only,
+            };
+            if !dry_run && !mark_only {
+                let plan = client.call(&DrainNode { dry_run: true, ..request.clone() }).await?;
+                let stops =
+                    plan.steps.iter().filter(|step| step.outcome == StepOutcome::Planned).count();
+                let what = format!("stop {} of {}", count(stops as u64, "guest"), plan.node);
+                if yes || !console.can_ask() {
+                    console.say(format_args!("{}about to {what}", steps(&plan)));
+                } else if !console.confirm(&steps(&plan), &format!("{what}?"))? {
+                    return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
+                }
+            }
+            let report = console.attend("draining", client.call(&request)).await?;
+            tell(&report, dry_run || detach, console)
+        }
+        NodeCommand::Resume(MaintenanceArgs { node, dry_run, detach, mark_only }) => {
+            let report = console
+                .attend("resuming", client.call(&ResumeNode { node, dry_run, detach, mark_only }))
+                .await?;
+            tell(&report, dry_run || detach, console)
+        }
+        NodeCommand::Tag { nodes, tags } => tag(nodes, tags, client, console).await,
+    }
+}
+
+fn steps(report: &DrainReport) -> Table {
+    let mut table =
+        Table::new(if report.steps.is_empty() { &[] } else { &["GUEST", "OUTCOME", "MESSAGE"] });
+    for step in &report.steps {
+        table.row([&format!("{}:{}", step.engine, step.name), step.outcome.word(), &step.message]);
+    }
+    table
+}
+
+fn tell(report: &DrainReport, is_plan: bool, console: &mut Console) -> Outcome {
+    if console.wants_json() {
+        console.json(report)?
+    } else {
+        console.table(&steps(report))?
+    }
+    let node = &report.node;
+    report
+        .unseen
+        .iter()
+        .for_each(|engine| console.say(format_args!("guests may still run:  {engine}")));
+    match &report.maintenance {
+        Some(maintenance) => {
+            console.say(format_args!("{node} is in maintenance ({})", maintenance.phase.word()))
+        }
+        None => console.say(format_args!("{node} is not in maintenance")),
+    }
+    if is_plan || report.is_complete() {
+        return Ok(());
+    }
+    let hint = format!(
+        "mend the cause and ask again; `peerage node resume {node}` starts what was stopped"
+    );
+    Err(ApiError::new(ErrorCode::Failed, format!("not all guests of {node} have followed"))
+        .hint(hint)
+        .into())
+}
+
+async fn tag(
+    mut nodes: Vec<String>,
+    TagArgs { add, remove }: TagArgs,
+    client: &Client,
+    console: &mut Console,
+) -> Outcome {
+    if nodes.iter().any(|word| word.contains(':')) {
+        let text = nodes.join(" ");
+        let target = Target::of_nodes(&text).map_err(usage)?;
+        if !target.is_explicit() {
+            return Err(usage(format!(
+                "{text:?} is neither names of nodes, nor a target such as name:pve-*"
+            ))
+            .into());
+        }
+        let members = client.call(&ListMembers {}).await?.into_iter();
+        nodes = members
+            .filter(|it| !it.state.is_gone() && target.picks(it))
+            .map(|member| member.id)
+            .collect();
+        if nodes.is_empty() {
+            return Err(ApiError::new(ErrorCode::NotFound, format!("no node fits {text}")).into());
+        }
+    }
+    let mut all = Vec::new();
+    for node in nodes {
+        let tagged =
+            client.call(&TagNode { node, add: add.clone(), remove: remove.clone() }).await?;
+        console.say(format_args!("{}: {}", tagged.name, or_unknown(Some(&tagged.tags.join(",")))));
+        all.push(tagged);
+    }
+    if console.wants_json() { console.json(&all) } else { Ok(()) }
+}

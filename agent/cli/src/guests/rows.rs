@@ -1,0 +1,81 @@
+//! Guests and engines as people read them.
+
+use std::time::SystemTime;
+
+use peerage_api::guests::{Branch, Guest};
+
+use crate::Console;
+use crate::table::Table;
+use crate::text::{UNKNOWN, age, or_unknown, size};
+
+pub(super) fn table<'g>(guests: impl IntoIterator<Item = &'g Guest>) -> Table {
+    let headings = [
+        "NODE",
+        "NAME",
+        "ENGINE",
+        "KIND",
+        "STATE",
+        "SINCE",
+        "CPU",
+        "MEMORY",
+        "ADDRESS",
+        "TAGS",
+        "MANAGED BY",
+    ];
+    let mut table = Table::new(&headings);
+    for guest in guests {
+        table.row([
+            &guest.node,
+            &guest.name,
+            guest.engine.word(),
+            guest.kind.word(),
+            &state(guest),
+            or_unknown(since(guest).as_deref()),
+            &cpu(guest),
+            &memory(guest),
+            or_unknown(guest.addresses.first().map(String::as_str)),
+            or_unknown(Some(&guest.tags.join(","))),
+            &guest.managed_by.as_ref().map(ToString::to_string).unwrap_or_default(),
+        ]);
+    }
+    table
+}
+
+/// The state, with the engine's word where that says more, and with the age where it is old.
+pub(super) fn state(guest: &Guest) -> String {
+    let (state, word) = (guest.state.word(), &guest.engine_state);
+    match guest.age_s {
+        Some(age_s) => format!("{state} ({word}, {} ago)", age(age_s)),
+        None if word.eq_ignore_ascii_case(state) => state.to_owned(),
+        None => format!("{state}: {word}"),
+    }
+}
+
+pub(super) fn since(guest: &Guest) -> Option<String> {
+    let at = humantime::parse_rfc3339(guest.since.as_deref()?).ok()?;
+    Some(age(SystemTime::now().duration_since(at).unwrap_or_default().as_secs_f64()))
+}
+
+pub(super) fn cpu(guest: &Guest) -> String {
+    guest.cpu_percent.map_or(UNKNOWN.to_owned(), |percent| format!("{percent:.1}%"))
+}
+
+pub(super) fn memory(guest: &Guest) -> String {
+    guest.memory_bytes.map_or(UNKNOWN.to_owned(), size)
+}
+
+/// Says why a list may lack guests.
+pub(super) fn say_troubles(branches: &[Branch], console: &mut Console) {
+    for branch in branches {
+        if !branch.known {
+            console.say(format_args!(
+                "the guests of {} are not known: it does not answer, and no keeper has them",
+                branch.name
+            ));
+        }
+        let engines = branch.engines.iter().filter(|it| it.is_news());
+        engines
+            .filter_map(|engine| engine.trouble(&branch.name))
+            .for_each(|trouble| console.say(trouble));
+    }
+}

@@ -1,0 +1,89 @@
+//! `peerage tree`.
+
+use clap::Args;
+use peerage_api::guests::{Branch, GetTree, Guest};
+use peerage_api::node::GetStatus;
+
+use super::rows::{say_troubles, state};
+use crate::table::Table;
+use crate::text::{count, one_line};
+use crate::{Client, Console, Outcome};
+
+/// Show the Data Center with its nodes and their guests.
+#[derive(Debug, Args)]
+pub struct TreeArgs {
+    /// Which guests: a part of a name, or terms such as tag:prod state:running name:web-*
+    target: Vec<String>,
+}
+
+pub(crate) async fn tree(args: TreeArgs, client: &Client, console: &mut Console) -> Outcome {
+    let request = GetTree { target: args.target.join(" "), bare: false };
+    let branches = console.attend("asking the nodes", client.call(&request)).await?;
+    if console.wants_json() {
+        return console.json(&branches);
+    }
+    // Who may look at one guest may not look at the node that answers.
+    let name = match client.call(&GetStatus {}).await {
+        Ok(status) => {
+            status.datacenter.map_or("(no Data Center)".to_owned(), |datacenter| datacenter.name)
+        }
+        Err(_) => "Data Center".to_owned(),
+    };
+    let guests = branches.iter().map(|branch| branch.guests.len() as u64).sum();
+    console.line(&format!(
+        "{}: {}, {}",
+        one_line(&name),
+        count(branches.len() as u64, "node"),
+        count(guests, "guest")
+    ))?;
+    let is_inside = |branch: &Branch| {
+        branches.iter().flat_map(|it| &it.guests).any(|it| it.member.as_ref() == Some(&branch.name))
+    };
+    let top: Vec<&Branch> =
+        branches.iter().filter(|branch| branch.host.is_none() || !is_inside(branch)).collect();
+    let mut drawing = Drawing { branches: &branches, table: Table::new(&[]) };
+    for (at, branch) in top.iter().enumerate() {
+        drawing.node(branch, "", at + 1 == top.len());
+    }
+    console.table(&drawing.table)?;
+    say_troubles(&branches, console);
+    Ok(())
+}
+
+struct Drawing<'b> {
+    branches: &'b [Branch],
+    table: Table,
+}
+
+impl Drawing<'_> {
+    fn node(&mut self, branch: &Branch, stem: &str, is_last: bool) {
+        let state = match &branch.maintenance {
+            Some(maintenance) => {
+                format!("{}, in maintenance ({})", branch.state, maintenance.phase.word())
+            }
+            None => branch.state.to_string(),
+        };
+        let below = self.row(stem, is_last, [&branch.name, "node", &state, &branch.tags.join(",")]);
+        for (at, guest) in branch.guests.iter().enumerate() {
+            self.guest(guest, &below, at + 1 == branch.guests.len());
+        }
+    }
+
+    fn guest(&mut self, guest: &Guest, stem: &str, is_last: bool) {
+        let what = format!("{} {}", guest.engine, guest.kind.word());
+        let below =
+            self.row(stem, is_last, [&guest.name, &what, &state(guest), &guest.tags.join(",")]);
+        if let Some(inside) =
+            self.branches.iter().find(|branch| Some(&branch.name) == guest.member.as_ref())
+        {
+            self.node(inside, &below, true);
+        }
+    }
+
+    /// Adds a row, and answers with the stem of the rows below it.
+    fn row(&mut self, stem: &str, is_last: bool, [name, what, state, tags]: [&str; 4]) -> String {
+        let (twig, below) = if is_last { ("└─ ", "   ") } else { ("├─ ", "│  ") };
+        self.table.row([&format!("{stem}{twig}{name}"), what, state, tags]);
+        format!("{stem}{below}")
+    }
+}

@@ -1,0 +1,76 @@
+//! `peerage inventory`: the hosts for other tools.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use peerage_api::members::{ListMembers, Member, MemberState};
+use serde_json::{Value, json};
+
+use super::table::Table;
+use super::text::or_unknown;
+use super::{Client, Console, Outcome, members};
+
+/// Print the hosts of the Data Center with their addresses, for other tools.
+#[derive(Debug, Args)]
+pub struct InventoryArgs {
+    /// Which hosts: terms such as tag:rack1 state:alive
+    target: Vec<String>,
+    /// As Ansible reads it: with a group for each state and each tag, such as peerage_alive and peerage_tag_rack1
+    #[arg(long)]
+    ansible: bool,
+}
+
+pub(super) async fn inventory(
+    args: InventoryArgs,
+    client: &Client,
+    console: &mut Console,
+) -> Outcome {
+    let target = members::target(&args.target)?;
+    let members = console.attend("asking the agent", client.call(&ListMembers {})).await?;
+    let belongs =
+        |member: &&Member| !matches!(member.state, MemberState::Left | MemberState::Removed);
+    let members: Vec<&Member> =
+        members.iter().filter(belongs).filter(|it| target.picks(*it)).collect();
+    if args.ansible {
+        return console.json(&for_ansible(&members));
+    }
+    let row = |member: &&Member| (member.name.clone(), json!(address(member)));
+    if console.wants_json() {
+        return console.json(&members.iter().map(row).collect::<BTreeMap<_, _>>());
+    }
+    let mut table = Table::new(&["NAME", "ADDRESS"]);
+    members.iter().for_each(|member| table.row([&*member.name, or_unknown(address(member))]));
+    console.table(&table)
+}
+
+/// The host part of the best address.
+fn address(member: &Member) -> Option<&str> {
+    let (host, _port) = member.addresses.first()?.rsplit_once(':')?;
+    Some(host.trim_start_matches('[').trim_end_matches(']'))
+}
+
+/// The form that Ansible expects of an inventory script (`--list`, with `_meta`).
+fn for_ansible(members: &[&Member]) -> Value {
+    let mut groups: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    let mut variables = BTreeMap::new();
+    for member in members {
+        let state = member.state.word();
+        groups.entry(format!("peerage_{state}")).or_default().push(&member.name);
+        for tag in &member.tags {
+            // The name of a group has only letters, digits and underscores.
+            let group = format!("peerage_tag_{}", tag.replace(['-', '+', '.'], "_"));
+            groups.entry(group).or_default().push(&member.name);
+        }
+        let mut of_host = json!({"peerage_id": member.id, "peerage_state": state});
+        if let Some(address) = address(member) {
+            of_host["ansible_host"] = address.into();
+        }
+        variables.insert(member.name.as_str(), of_host);
+    }
+    let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
+    let mut inventory = json!({"_meta": {"hostvars": variables}, "peerage": {"hosts": names}});
+    for (group, hosts) in groups {
+        inventory[group] = json!({ "hosts": hosts });
+    }
+    inventory
+}

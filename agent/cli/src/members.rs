@@ -1,0 +1,385 @@
+//! `peerage members`, with its acceptance, `peerage rename` and `peerage remove`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use peerage_api::events::{Event, FollowEvents};
+use peerage_api::members::{
+    AcceptMember, ListMembers, Member, MemberState, RemoveMember, Removed, RenameMember,
+};
+use peerage_api::node::RenameDataCenter;
+use peerage_api::secrets::ListExposed;
+use peerage_api::target::Target;
+use peerage_api::{ApiError, ErrorCode};
+use tokio::time::{sleep, timeout};
+
+use super::completion::nodes;
+use super::follow::{again, may_pass};
+use super::sse::Subscription;
+use super::table::Table;
+use super::text::{NOT_MEASURED, UNKNOWN, age, count, or_unknown, short};
+use super::{Client, Console, Outcome};
+
+/// How often `--watch` looks without an event: for a person, who sees ages and round trips; and for
+/// a program, since no event tells some changes, such as what a member says of its own clock.
+const REFRESH_SHOWN: Duration = Duration::from_secs(2);
+const REFRESH_UNSEEN: Duration = Duration::from_secs(10);
+
+/// How long the command waits before it opens the stream of events again, after the stream ended or
+/// could not be opened.
+const REOPEN_AFTER: Duration = Duration::from_millis(500);
+
+/// For how long the command waits for further events after one, so that events of one moment cause
+/// one look.
+const SETTLE: Duration = Duration::from_millis(50);
+
+/// How many characters of an id are enough to name a member.
+const ID_MIN: usize = 4;
+
+/// List the members of the Data Center.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct MembersArgs {
+    #[command(subcommand)]
+    command: Option<MembersCommand>,
+    /// Which members: terms such as tag:rack1 state:down name:pve-*
+    target: Vec<String>,
+    /// Go on, and print the list again whenever it changes
+    #[arg(long)]
+    watch: bool,
+}
+
+#[derive(Debug, Subcommand)]
+enum MembersCommand {
+    /// Let a member that came in beyond the uses of its invitation let others in
+    Accept {
+        /// Its name, its id, or the beginning of its id
+        #[arg(add = nodes())]
+        node: String,
+    },
+    /// Remove a member, for good, that another node asked to remove
+    Confirm {
+        /// Its name, its id, or the beginning of its id
+        #[arg(add = nodes())]
+        node: String,
+    },
+}
+
+pub(super) async fn members(args: MembersArgs, client: &Client, console: &mut Console) -> Outcome {
+    match args.command {
+        Some(MembersCommand::Accept { node }) => return accept(node, client, console).await,
+        Some(MembersCommand::Confirm { node }) => {
+            let request = RemoveMember { node, confirm: true, ..RemoveMember::default() };
+            let removed = console.attend("removing", client.call(&request)).await?;
+            return tell_removed(&removed, console);
+        }
+        None => {}
+    }
+    let target = target(&args.target)?;
+    let mut members = console.attend("asking the agent", client.call(&ListMembers {})).await?;
+    let is_standalone = members.is_empty();
+    members.retain(|member| target.picks(member));
+    if args.watch {
+        return watch(members, &target, client, console).await;
+    }
+    if console.wants_json() {
+        return console.json(&members);
+    }
+    if is_standalone {
+        console.say("no members: this node is standalone");
+        return Ok(());
+    }
+    console.table(&table(&members))
+}
+
+/// Reads a choice of members. Each term has a key, so that a misspelt command is not taken for one.
+pub(super) fn target(words: &[String]) -> Result<Target, ApiError> {
+    let text = words.join(" ");
+    match Target::of_nodes(&text) {
+        Ok(target) if words.is_empty() || target.is_explicit() => Ok(target),
+        Ok(_) => Err(format!("{text:?} is no target such as tag:rack1 or name:pve-*")),
+        Err(why) => Err(why),
+    }
+    .map_err(|why| ApiError::new(ErrorCode::BadRequest, why))
+}
+
+async fn accept(node: String, client: &Client, console: &mut Console) -> Outcome {
+    let request = AcceptMember { node };
+    let accepted = console.attend("accepting", client.call(&request)).await?;
+    if console.wants_json() {
+        return console.json(&accepted);
+    }
+    let now = if accepted.was.is_some() { "accepted" } else { "accepted already" };
+    console.say(format_args!("{} is {now}", accepted.name));
+    Ok(())
+}
+
+fn table(members: &[Member]) -> Table {
+    let mut table = Table::new(&["NAME", "STATE", "PATH", "SEEN", "VERSION", "MESSAGE"]);
+    for member in members {
+        table.row([
+            member.name.as_str(),
+            member.state.word(),
+            &path(member),
+            &member.seen_s.map_or(UNKNOWN.to_owned(), age),
+            or_unknown(member.version.as_deref()),
+            &message(member),
+        ]);
+    }
+    table
+}
+
+/// What is to be said of a member. That it is in maintenance comes first.
+fn message(member: &Member) -> String {
+    let maintenance =
+        member.maintenance.iter().map(|it| format!("in maintenance ({})", it.phase.word()));
+    maintenance.chain(member.message.clone()).collect::<Vec<_>>().join("; ")
+}
+
+/// How a member is reached, with the link in use and the round trip where they are known.
+fn path(member: &Member) -> String {
+    if member.state == MemberState::Alive && member.path == "-" {
+        return NOT_MEASURED.to_owned();
+    }
+    let mut words = vec![or_unknown(Some(&member.path)).to_owned()];
+    words.extend(member.link.clone());
+    words.extend(member.rtt_ms.map(|rtt_ms| format!("{rtt_ms:.1}ms")));
+    words.join(" ")
+}
+
+/// Prints the list anew whenever something in it changes that does not change by itself.
+async fn watch(
+    mut members: Vec<Member>,
+    target: &Target,
+    client: &Client,
+    console: &mut Console,
+) -> Outcome {
+    let mut shown = None;
+    // A person is shown the ages as they grow; a program is told of changes only.
+    let ages_too = console.shows_to_a_person() && !console.wants_json();
+    let refresh = if ages_too { REFRESH_SHOWN } else { REFRESH_UNSEEN };
+    let mut news = News::default();
+    loop {
+        let fresh = worth_telling(&members);
+        if ages_too || shown.as_ref() != Some(&fresh) {
+            if console.wants_json() {
+                console.json_line(&members)?;
+            } else {
+                console.clear_screen()?;
+                console.table(&table(&members))?;
+            }
+            shown = Some(fresh);
+        }
+        // It does not matter what ends the waiting: the list is asked for in any case.
+        let _ = timeout(refresh, news.come(client)).await;
+        let ask = async || client.call(&ListMembers {}).await;
+        members = match ask().await {
+            Err(error) if may_pass(&error) => again(ask, console).await?,
+            answer => answer?,
+        };
+        members.retain(|member| target.picks(member));
+    }
+}
+
+/// The events of the agent, as reasons to look at the members again.
+#[derive(Default)]
+struct News {
+    events: Option<Subscription<Event>>,
+    /// The place of the last event: a new stream goes on behind it.
+    last: Option<String>,
+    /// Whether a stream has ended that is not opened anew yet.
+    ended: bool,
+}
+
+impl News {
+    /// Returns once something happened, and what happened with it has been read as well, or once
+    /// the stream ended, which happens when the agent stops. May be dropped at any time.
+    async fn come(&mut self, client: &Client) {
+        while !self.open(client).await {
+            sleep(REOPEN_AFTER).await;
+        }
+        if self.next().await {
+            // One look serves all events of a moment: a look at each of a thousand would be too
+            // many.
+            let _ = timeout(SETTLE, async { while self.next().await {} }).await;
+        }
+    }
+
+    /// Opens the stream, if it is not open; `false` where that fails.
+    async fn open(&mut self, client: &Client) -> bool {
+        if self.events.is_none() {
+            if self.ended {
+                sleep(REOPEN_AFTER).await;
+                self.ended = false;
+            }
+            let from = FollowEvents { last_event_id: self.last.clone(), ..FollowEvents::default() };
+            match client.follow(&from).await {
+                Ok(events) => self.events = Some(events),
+                Err(_) => {
+                    // After a new start the agent does not know such a place; the list tells how
+                    // things stand.
+                    self.last = None;
+                    return false;
+                }
+            }
+        }
+        true
+    }
+
+    /// Waits for another event; `false` where the stream has ended.
+    async fn next(&mut self) -> bool {
+        let Some(events) = &mut self.events else { return false };
+        match events.next().await {
+            // A gap is a reason to look, as any event.
+            Ok(Some(_)) => {
+                self.last = events.place().map(str::to_owned);
+                true
+            }
+            _ => {
+                (self.events, self.ended) = (None, true);
+                false
+            }
+        }
+    }
+}
+
+/// What of the members is worth telling.
+fn worth_telling(members: &[Member]) -> Vec<[String; 8]> {
+    let row = |member: &Member| {
+        let Member { id, name, state, path, link, version, tags, .. } = member.clone();
+        let [link, version] = [link, version].map(Option::unwrap_or_default);
+        [id, name, state.to_string(), path, link, version, message(member), tags.join(",")]
+    };
+    members.iter().map(row).collect()
+}
+
+/// Give a member, or the Data Center, another name.
+#[derive(Debug, Args)]
+pub struct RenameArgs {
+    /// The member's name, its id, or the beginning of its id
+    #[arg(required_unless_present = "datacenter")]
+    node: Option<String>,
+    /// The member's new name
+    #[arg(required_unless_present = "datacenter")]
+    new: Option<String>,
+    /// The Data Center's new name
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["node", "new"])]
+    datacenter: Option<String>,
+}
+
+pub(super) async fn rename(args: RenameArgs, client: &Client, console: &mut Console) -> Outcome {
+    if let Some(name) = args.datacenter {
+        let request = RenameDataCenter { name };
+        let renamed = console.attend("renaming", client.call(&request)).await?;
+        if console.wants_json() {
+            return console.json(&renamed);
+        }
+        console.say(format_args!("{} is called {} now", renamed.was, renamed.datacenter.name));
+        return Ok(());
+    }
+    let (node, name) = (args.node.unwrap_or_default(), args.new.unwrap_or_default());
+    let request = RenameMember { node, name };
+    let renamed = console.attend("renaming", client.call(&request)).await?;
+    if console.wants_json() {
+        return console.json(&renamed);
+    }
+    console.say(format_args!("{} is called {} now", renamed.was, renamed.name));
+    Ok(())
+}
+
+/// Put a member out of the Data Center, for good.
+#[derive(Debug, Args)]
+pub struct RemoveArgs {
+    /// Its name, its id, or the beginning of its id
+    #[arg(add = nodes())]
+    node: String,
+    /// Remove it also where this node reaches less than half of the members, itself counted
+    #[arg(long)]
+    force: bool,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub(super) async fn remove(args: RemoveArgs, client: &Client, console: &mut Console) -> Outcome {
+    if console.can_ask() && !args.yes && !args.force {
+        confirm_removal(&args.node, client, console).await?;
+    }
+    let request = RemoveMember { node: args.node, force: args.force, confirm: false };
+    let removed = console.attend("removing", client.call(&request)).await?;
+    tell_removed(&removed, console)?;
+    // The node is out, whether this can be told or not.
+    let exposed = client.call(&ListExposed {}).await.unwrap_or_default();
+    let known = exposed.iter().filter(|one| one.known_to.contains(&removed.name)).count();
+    if known > 0 {
+        console.say(format_args!(
+            "{} knows {}: `peerage settings secrets` lists what to set anew",
+            removed.name,
+            count(known as u64, "secret")
+        ));
+    }
+    Ok(())
+}
+
+fn tell_removed(removed: &Removed, console: &mut Console) -> Outcome {
+    if console.wants_json() {
+        return console.json(removed);
+    }
+    console.say(format_args!("{} is {}", removed.name, removed.state));
+    if !removed.told.is_empty() {
+        console.say(format_args!("told: {}", removed.told.join(", ")));
+    }
+    Ok(())
+}
+
+/// Asks whether a member that is alive shall be removed. For a member that is down there is no
+/// question: removing it is what the command is for.
+async fn confirm_removal(node: &str, client: &Client, console: &mut Console) -> Outcome {
+    let members = client.call(&ListMembers {}).await?;
+    // The member is found as the agent finds it: upper and lower case are the same.
+    let start = node.to_ascii_lowercase();
+    let is_meant = |m: &&Member| {
+        m.name.eq_ignore_ascii_case(node) || (node.len() >= ID_MIN && m.id.starts_with(&start))
+    };
+    let lives = |m: &&Member| matches!(m.state, MemberState::Alive | MemberState::Suspect);
+    // If no live member is found here, there is no question; the agent refuses an unknown one in
+    // full words.
+    let Some(member) = members.iter().filter(is_meant).find(lives) else { return Ok(()) };
+    let mut about = Table::default();
+    about.row(["Node", &format!("{} ({})", member.name, short(&member.id))]);
+    about.row(["State", member.state.word()]);
+    let places: Vec<_> = member.addresses.iter().chain(&member.seen_at).cloned().collect();
+    about.row(["Addresses", &places.join(" ")]);
+    if console.confirm(&about, "It is there. Remove it for good?")? {
+        return Ok(());
+    }
+    Err(ApiError::new(ErrorCode::Refused, "nothing was changed: you said no").into())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_table_of_members_lines_up_and_the_unknown_is_a_dash() {
+        let members: Vec<Member> = serde_json::from_value(json!([
+            {"name": "pve-1", "id": "00", "state": "alive", "self": true, "addresses": [],
+             "version": "0.1.0", "path": "self", "seen_s": 0.0},
+            {"name": "pve-2", "id": "01", "state": "down", "self": false, "addresses": [],
+             "path": "-", "message": "no answer for 7s: is it powered on?"},
+            {"name": "pve-3", "id": "02", "state": "alive", "self": false, "addresses": [],
+             "version": "0.1.0", "path": "direct", "link": "192.0.2.9:4747", "rtt_ms": 0.25,
+             "seen_s": 1.5},
+        ]))
+        .unwrap();
+        let expected = "\
+NAME   STATE  PATH                         SEEN  VERSION  MESSAGE
+pve-1  alive  self                         0.0s  0.1.0
+pve-2  down   -                            -     -        no answer for 7s: is it powered on?
+pve-3  alive  direct 192.0.2.9:4747 0.2ms  1.5s  0.1.0
+";
+        assert_eq!(table(&members).to_string(), expected);
+    }
+}

@@ -1,0 +1,94 @@
+//! `peerage reachability`.
+
+use std::num::NonZeroU32;
+
+use clap::Args;
+use peerage_api::links::{ListReach, Reach, Reached};
+use peerage_api::members::MemberState;
+
+use super::table::Table;
+use super::text::UNKNOWN;
+use super::{Client, Console, Outcome};
+
+/// Tell which nodes reach which others.
+#[derive(Debug, Args)]
+pub struct ReachabilityArgs {
+    /// Begin with the node after this one, by name
+    #[arg(long, value_name = "NAME")]
+    after: Option<String>,
+    /// How many nodes to ask, at most 48
+    #[arg(long, value_name = "N", default_value = "16")]
+    limit: NonZeroU32,
+    /// Let these nodes connect with each other first, where they hold no connection
+    #[arg(long)]
+    measure: bool,
+}
+
+pub(super) async fn reachability(
+    args: ReachabilityArgs,
+    client: &Client,
+    console: &mut Console,
+) -> Outcome {
+    let request = ListReach { after: args.after, limit: Some(args.limit), measure: args.measure };
+    let rows = console.attend("asking the nodes", client.call(&request)).await?;
+    if console.wants_json() {
+        return console.json(&rows);
+    }
+    console.table(&matrix(&rows))
+}
+
+/// Each row is a node that was asked; each cell, how it reaches the node of the column.
+fn matrix(rows: &[Reach]) -> Table {
+    let mut columns: Vec<(&str, &str)> = Vec::new();
+    for row in rows {
+        columns.push((&row.id, &row.name));
+    }
+    let headings: Vec<&str> =
+        ["FROM"].into_iter().chain(columns.iter().map(|(_, name)| *name)).collect();
+    let mut table = Table::new(&headings);
+    for row in rows {
+        let cell = |id: &str| match row.to.iter().find(|to| to.id == id) {
+            _ if row.id == id => "self".to_owned(),
+            Some(to) => way(to),
+            None => UNKNOWN.to_owned(),
+        };
+        let cells = columns.iter().map(|(id, _)| cell(id));
+        table.row([row.name.clone()].into_iter().chain(cells));
+    }
+    table
+}
+
+fn way(to: &Reached) -> String {
+    match (&to.state, to.rtt_ms) {
+        (MemberState::Down, _) => "no".to_owned(),
+        (_, Some(rtt_ms)) if to.path == "direct" => format!("{rtt_ms:.1}ms"),
+        (MemberState::Alive, _) if to.path == "-" => super::text::NOT_MEASURED.to_owned(),
+        _ => to.path.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_row_tells_how_its_node_reaches_the_others() {
+        let to = |id: &str, state: &str, path: &str, rtt_ms: Option<f64>| json!({"id": id, "state": state, "path": path, "rtt_ms": rtt_ms});
+        let rows: Vec<Reach> = serde_json::from_value(json!([
+            {"name": "pve-1", "id": "01", "to": [
+                to("02", "alive", "direct", Some(0.42)), to("03", "alive", "via pve-2", Some(1.0))]},
+            {"name": "pve-2", "id": "02", "to": [to("01", "down", "-", None)]},
+            {"name": "pve-3", "id": "03", "to": []},
+        ]))
+        .unwrap();
+        let expected = "\
+FROM   pve-1  pve-2  pve-3
+pve-1  self   0.4ms  via pve-2
+pve-2  no     self   -
+pve-3  -      -      self
+";
+        assert_eq!(matrix(&rows).to_string(), expected);
+    }
+}

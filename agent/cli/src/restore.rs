@@ -1,0 +1,205 @@
+//! `peerage restore`.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use data_encoding::BASE64;
+use peerage_api::backup::{BackupContents, BroughtBack, PART_BYTES_MAX, Restore, SendBackup};
+use peerage_api::{ApiError, ErrorCode, Exit};
+
+use super::backup::shown;
+use super::text::{count, short};
+use super::{Client, Console, Outcome};
+
+/// Found a new Data Center out of a backup, or make this host the backup's node again.
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    /// What `peerage backup` wrote, or a folder in `backup` of a data folder
+    pub file: PathBuf,
+    /// What the new Data Center shall be called, if not as the old one
+    #[arg(long)]
+    name: Option<String>,
+    /// Tell what the backup holds and what would be done, and do nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Make this host the node again that made the backup; its agent must not run
+    #[arg(long, conflicts_with = "name")]
+    pub identity: bool,
+    /// With --identity, the data folder of the agent [default: what the configuration says]
+    #[arg(long, value_name = "FOLDER", requires = "identity")]
+    pub data_dir: Option<PathBuf>,
+    /// Do not ask
+    #[arg(long, short)]
+    pub yes: bool,
+}
+
+pub(super) async fn restore(args: RestoreArgs, client: &Client, console: &mut Console) -> Outcome {
+    let contents = (client.backups()?.look)(&args.file)?;
+    if args.dry_run {
+        return would(&args, &contents, console);
+    }
+    if !args.yes && console.can_ask() {
+        let question = "Found a new Data Center with these settings and users?";
+        if !console.confirm(&shown(&contents), question)? {
+            return Err(said_no().into());
+        }
+    }
+    let sending = send(&args.file, args.name, client);
+    let restored = console.attend("restoring", sending).await?;
+    if console.wants_json() {
+        return console.json(&restored);
+    }
+    let (datacenter, node) = (&restored.datacenter, &restored.node.name);
+    console.say(format_args!(
+        "founded {} ({}), with {node} as its first node and {}",
+        datacenter.name,
+        short(&datacenter.id),
+        taken(&restored.backup)
+    ));
+    leaves(&restored.backup, console);
+    for left in &restored.left_out {
+        console.say(format_args!("left out: {left}"));
+    }
+    console.say(format_args!(
+        "the old history is read by: peerage settings history PATH --in {}",
+        restored.history
+    ));
+    console.say("the next node: run `peerage invite` here, and paste what it prints there");
+    Ok(())
+}
+
+/// Sends the backup in parts; the last one restores it.
+async fn send(
+    file: &Path,
+    name: Option<String>,
+    client: &Client,
+) -> Result<peerage_api::backup::Restored, ApiError> {
+    let unread = |error: std::io::Error| {
+        ApiError::new(ErrorCode::Failed, format!("cannot read {}: {error}", file.display()))
+    };
+    let place = if file.is_dir() { file.join("journal") } else { file.to_owned() };
+    let mut from = File::open(place).map_err(unread)?;
+    let mut next = || -> std::io::Result<Vec<u8>> {
+        let mut part = Vec::new();
+        from.by_ref().take(PART_BYTES_MAX as u64).read_to_end(&mut part)?;
+        Ok(part)
+    };
+    let (mut at, mut part) = (0, next().map_err(unread)?);
+    loop {
+        let after = next().map_err(unread)?;
+        let text = BASE64.encode(&part);
+        if after.is_empty() {
+            return client.call(&Restore { part: text, at, name }).await;
+        }
+        at = client.call(&SendBackup { at, part: text }).await?.bytes;
+        part = after;
+    }
+}
+
+/// What a restore would do.
+fn would(args: &RestoreArgs, contents: &BackupContents, console: &mut Console) -> Outcome {
+    match console.wants_json() {
+        true => console.json(contents)?,
+        false => console.table(&shown(contents))?,
+    }
+    if let Some(damage) = &contents.damage {
+        let message = format!("a restore would refuse this backup, for it is damaged: {damage}");
+        return Err(ApiError::new(ErrorCode::Refused, message)
+            .hint(
+                "take another backup; `peerage settings list --in` reads what is left of this one",
+            )
+            .into());
+    }
+    if console.wants_json() {
+        return Ok(());
+    }
+    if args.identity {
+        console.say(match contents.identity {
+            true => format!("this host would become {} again, with its keys", contents.node),
+            false => "it has no private keys, so no host can become its node by it".to_owned(),
+        });
+        return Ok(());
+    }
+    let name = args.name.as_ref().unwrap_or(&contents.datacenter);
+    console.say(format_args!(
+        "a restore would found a new Data Center {name} on this host, with {}",
+        taken(contents)
+    ));
+    leaves(contents, console);
+    Ok(())
+}
+
+fn taken(contents: &BackupContents) -> String {
+    let long = |names: &[String]| names.len() as u64;
+    [
+        count(contents.documents, "document"),
+        count(long(&contents.users), "user"),
+        count(long(&contents.groups), "group"),
+        count(long(&contents.roles), "role"),
+        count(contents.grants, "grant"),
+    ]
+    .join(", ")
+}
+
+/// Names what a new Data Center does not take over.
+fn leaves(contents: &BackupContents, console: &mut Console) {
+    let left = [
+        ("members, which can join anew", &contents.members),
+        ("invitations", &contents.invitations),
+        ("tokens of programs", &contents.tokens),
+    ];
+    for (what, names) in left.into_iter().filter(|(_, names)| !names.is_empty()) {
+        console.say(format_args!("not taken over: {what}: {}", names.join(", ")));
+    }
+}
+
+/// Asks whether a stopped agent's host is to become the node of a backup.
+///
+/// # Errors
+/// How to end, if not.
+pub fn confirm_return(
+    args: &RestoreArgs,
+    folder: &Path,
+    console: &mut Console,
+) -> Result<(), Exit> {
+    if args.yes || !console.can_ask() {
+        return Ok(());
+    }
+    let mut about = super::table::Table::default();
+    about.row(["Backup", &args.file.display().to_string()]);
+    about.row(["Data folder", &folder.display().to_string()]);
+    match console.confirm(&about, "Make this host the backup's node again?") {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(console.end(Err(said_no().into()))),
+        Err(stop) => Err(console.end(Err(stop))),
+    }
+}
+
+/// Tells that a host has become the node of a backup, or why not.
+pub fn show_return(outcome: Result<BroughtBack, ApiError>, console: &mut Console) -> Exit {
+    let shown = outcome.map_err(Into::into).and_then(|back| {
+        if console.wants_json() {
+            return console.json(&back);
+        }
+        let BroughtBack { backup, was, kept } = &back;
+        console.say(format_args!(
+            "this host is {} ({}) of {} again",
+            backup.node,
+            short(&backup.node_id),
+            backup.datacenter
+        ));
+        if let Some(kept) = kept {
+            let was = was.as_deref().map(|was| format!(", as {}", short(was))).unwrap_or_default();
+            console.say(format_args!("what it had before{was} is kept in {kept}"));
+        }
+        console.say("start its agent now; it gets from the other members what it missed");
+        Ok(())
+    });
+    console.end(shown)
+}
+
+fn said_no() -> ApiError {
+    ApiError::new(ErrorCode::Refused, "nothing was changed: you said no")
+}

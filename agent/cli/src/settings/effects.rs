@@ -1,0 +1,104 @@
+//! `status`: whether a document has reached the programs of each node. `test`: whether a target takes what a
+//! node sends.
+
+use clap::Args;
+use peerage_api::effects::{Effect, ListEffects, TestTarget};
+
+use super::super::table::Table;
+use super::super::text::{UNKNOWN, or_unknown};
+use super::{Client, Console, Outcome};
+
+#[derive(Debug, Args)]
+pub struct StatusArgs {
+    /// The document, such as storage/nas1
+    path: String,
+}
+
+pub(super) async fn status(args: StatusArgs, client: &Client, console: &mut Console) -> Outcome {
+    let request = ListEffects { path: args.path };
+    let effects = console.attend("asking the nodes", client.call(&request)).await?;
+    if console.wants_json() {
+        return console.json(&effects);
+    }
+    console.table(&table(&effects))?;
+    let latest = effects.iter().filter_map(|effect| effect.stamp.as_ref()).max();
+    let is_good = |effect: &&Effect| {
+        effect.answered && effect.stamp.as_ref() == latest && effect.is_in_force()
+    };
+    let good = effects.iter().filter(is_good).count();
+    let unused = effects.iter().filter(|effect| effect.answered && effect.uses.is_empty()).count();
+    let files = match unused {
+        0 => String::new(),
+        unused => format!("; on {unused} of them nothing uses it"),
+    };
+    console.say(format_args!("as it is set on {good} of {} nodes{files}", effects.len()));
+    Ok(())
+}
+
+#[derive(Debug, Args)]
+pub struct TestArgs {
+    /// The target, such as notify/ops or metrics/influx
+    path: String,
+}
+
+pub(super) async fn test(args: TestArgs, client: &Client, console: &mut Console) -> Outcome {
+    let tested = console.attend("sending", client.call(&TestTarget { path: args.path })).await?;
+    if console.wants_json() {
+        return console.json(&tested);
+    }
+    console.say(format_args!("{} sent a test to {}", tested.node, tested.path));
+    Ok(())
+}
+
+fn table(effects: &[Effect]) -> Table {
+    let mut table = Table::new(&["NAME", "SET", "HAS", "USED BY", "WHERE", "WHY"]);
+    for effect in effects {
+        let set = match (effect.answered, &effect.stamp) {
+            (false, _) => UNKNOWN,
+            (true, None) => "nothing",
+            (true, Some(stamp)) => stamp,
+        };
+        if effect.uses.is_empty() {
+            let why = if effect.answered { UNKNOWN } else { "it does not answer" };
+            table.row([effect.name.as_str(), set, UNKNOWN, UNKNOWN, UNKNOWN, why]);
+        }
+        for one in &effect.uses {
+            let has = one.stamp.as_deref().unwrap_or("nothing");
+            table.row([
+                effect.name.as_str(),
+                set,
+                has,
+                &one.by,
+                &one.at,
+                or_unknown(one.why.as_deref()),
+            ]);
+        }
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_node_has_a_row_with_what_is_set_and_what_its_programs_have() {
+        let effects: Vec<Effect> = serde_json::from_value(json!([
+            {"name": "pve-1", "id": "01", "answered": true, "stamp": "s2", "uses": [
+                {"by": "mirror", "at": "/run/x", "stamp": "s1", "why": "the disk is full"}]},
+            {"name": "pve-2", "id": "02", "answered": true, "stamp": "s2", "uses": []},
+            {"name": "pve-3", "id": "03", "answered": false, "stamp": null, "uses": []},
+        ]))
+        .unwrap();
+        let expected = "\
+NAME   SET  HAS  USED BY  WHERE   WHY
+pve-1  s2   s1   mirror   /run/x  the disk is full
+pve-2  s2   -    -        -       -
+pve-3  -    -    -        -       it does not answer
+";
+        assert_eq!(table(&effects).to_string(), expected);
+        assert!(!effects[0].is_in_force() && effects[1].is_in_force());
+    }
+}

@@ -1,0 +1,237 @@
+//! `export` and `apply`: all documents as one JSON text, and back.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use peerage_api::apply::{APPLY_BYTES_MAX, Applied, ApplyDocuments, PlannedChange};
+use peerage_api::formats::{Form, of_unnamed};
+use peerage_api::settings::{Document, ListDocuments};
+use peerage_api::{ApiError, ErrorCode, composed};
+
+use super::super::source::read_text;
+use super::super::text::{one_line, value};
+use super::{Client, Console, Outcome, Stop, WaitArgs, lag, reached};
+
+/// The largest file that is applied: far above all settings of a Data Center.
+const FILE_BYTES_MAX: u64 = 1 << 30;
+
+pub(super) async fn export(client: &Client, console: &mut Console) -> Outcome {
+    let all = ListDocuments::default();
+    let documents = console.attend("asking the agent", client.call(&all)).await?;
+    // The export is JSON with or without `--json`, and in lines, so that two exports can be
+    // compared.
+    console.json_text(&documents)
+}
+
+/// Set what a file says, in all documents or in none.
+#[derive(Debug, Args)]
+pub struct ApplyArgs {
+    /// The file, or - for stdin, or a folder with such files: TOML, YAML or JSON that names documents and
+    /// below each its fields, or what `export` printed. What it does not name stays as it is
+    #[arg(short, long, value_name = "FILE")]
+    file: PathBuf,
+    /// Say what would be done, and do nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Take documents away that lie at or below this path and that the file does not name: `web` for
+    /// web and web/a, not for webmail
+    #[arg(long, value_name = "PREFIX")]
+    prune: Option<String>,
+    /// Write N documents at a time, for a file that is too large for one write. Each part is written whole
+    /// or not at all. Put a document behind those that it refers to
+    #[arg(long, value_name = "N", conflicts_with = "prune")]
+    parts: Option<NonZeroUsize>,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+/// Sets the fields that differ from what the file says, as one commit.
+pub(super) async fn apply(args: ApplyArgs, client: &Client, console: &mut Console) -> Outcome {
+    let ApplyArgs { file, dry_run, prune, parts, wait: WaitArgs { wait, timeout } } = args;
+    let documents = read(&file, console)?;
+    let chunks: Vec<&[Document]> = match parts {
+        Some(n) if !documents.is_empty() => documents.chunks(n.get()).collect(),
+        _ => vec![&documents],
+    };
+    named_once(&documents)?;
+    let request = |part: &[Document]| ApplyDocuments {
+        documents: part.to_vec(),
+        prune: prune.clone(),
+        dry_run,
+        wait,
+        timeout: Some(timeout),
+    };
+    // All parts are checked before the first one is written.
+    for part in &chunks {
+        let size = serde_json::to_vec(&request(part)).map_or(0, |json| json.len());
+        if size > APPLY_BYTES_MAX {
+            return Err(too_large(size).into());
+        }
+    }
+    let mut all: Option<Applied> = None;
+    for part in chunks {
+        let request = request(part);
+        let done = lag::attend(client.call(&request), client, console).await;
+        let done = done.map_err(|error| match &all {
+            Some(before) => stopped_after(before, error),
+            None => error,
+        })?;
+        all = Some(match all {
+            Some(before) => together(before, done),
+            None => done,
+        });
+    }
+    let Some(applied) = all else { return Ok(()) };
+    if console.wants_json() {
+        console.json(&applied)?;
+    } else {
+        let (changed, removed) = applied.paths.split_at(applied.changed.min(applied.paths.len()));
+        let verbs = match dry_run {
+            true => ["would change", "would be taken away"],
+            false => ["changed", "taken away"],
+        };
+        for (paths, verb) in [changed, removed].into_iter().zip(verbs) {
+            paths.iter().for_each(|path| console.say(format!("{path}: {verb}")));
+        }
+        console.say(told(&applied));
+    }
+    match dry_run {
+        true => Ok(()),
+        false => reached("what was applied", &applied.wait),
+    }
+}
+
+/// Refuses a file that names a document twice: in two parts the later one would win.
+fn named_once(documents: &[Document]) -> Result<(), ApiError> {
+    let mut named = BTreeSet::new();
+    match documents.iter().find(|document| !named.insert(composed(&document.path))) {
+        None => Ok(()),
+        Some(twice) => {
+            let message = format!("{} is named twice", twice.path);
+            Err(ApiError::new(ErrorCode::BadRequest, message)
+                .hint("put all fields of a document together"))
+        }
+    }
+}
+
+/// The result of two parts together.
+fn together(before: Applied, after: Applied) -> Applied {
+    Applied {
+        changed: before.changed + after.changed,
+        unchanged: before.unchanged + after.unchanged,
+        removed: before.removed + after.removed,
+        // No part takes anything away, so these are all of one kind.
+        paths: [before.paths, after.paths].concat(),
+        changes: [before.changes, after.changes].concat(),
+        // The outcome that counts is that of the part that reached fewer nodes.
+        wait: if before.wait.met { after.wait } else { before.wait },
+        ..after
+    }
+}
+
+fn told(applied: &Applied) -> String {
+    let Applied { changed, unchanged, removed, dry_run, .. } = applied;
+    let done = if *dry_run { "would be " } else { "" };
+    let of = |count: &usize| if *count == 1 { "document" } else { "documents" };
+    if *changed + *removed == 0 {
+        return format!(
+            "nothing to change: {unchanged} {} so already",
+            match unchanged {
+                1 => "document is",
+                _ => "documents are",
+            }
+        );
+    }
+    let mut told = format!("{changed} {} {done}changed, {unchanged} unchanged", of(changed));
+    if *removed > 0 {
+        told += &format!(", {removed} {done}removed");
+    }
+    told
+}
+
+fn too_large(size: usize) -> ApiError {
+    let mb = |bytes: usize| bytes as f64 / 1e6;
+    let (size, most) = (mb(size), mb(APPLY_BYTES_MAX));
+    let message =
+        format!("these documents are {size:.1} MB, and {most:.1} MB can be written at once");
+    ApiError::new(ErrorCode::TooLarge, message).hint(
+        "`--parts 1000` writes them in parts of so many documents; each part is then written whole \
+         or not at all",
+    )
+}
+
+/// The error, and what the parts before it wrote: those stay.
+fn stopped_after(before: &Applied, error: ApiError) -> ApiError {
+    let message = format!("{} (in the parts before it: {})", error.message, told(before));
+    ApiError { message, ..error }
+}
+
+/// The documents of a file, or of all files of a folder that say documents.
+fn read(file: &Path, console: &mut Console) -> Result<Vec<Document>, Stop> {
+    let name = file.display().to_string();
+    if name == "-" {
+        return Ok(of_unnamed(&console.read_all()?, &name)?);
+    }
+    if !file.is_dir() {
+        let text = read_text(file, FILE_BYTES_MAX)?;
+        return Ok(match Form::named(file) {
+            Some(form) => form.read(&text, &name)?,
+            None => of_unnamed(&text, &name)?,
+        });
+    }
+    let entries = fs::read_dir(file).and_then(|entries| entries.collect::<Result<Vec<_>, _>>());
+    let entries = entries.map_err(|error| {
+        ApiError::new(ErrorCode::BadRequest, format!("cannot read {name}: {error}"))
+    })?;
+    let mut files: Vec<PathBuf> = entries.into_iter().map(|entry| entry.path()).collect();
+    files.retain(|file| Form::named(file).is_some());
+    files.sort();
+    if files.is_empty() {
+        let message = format!("no file in {name} says documents");
+        let hint = "their names end with .toml, .yaml, .yml or .json";
+        return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
+    }
+    let mut documents = Vec::new();
+    for file in files {
+        documents.extend(read(&file, console)?);
+    }
+    Ok(documents)
+}
+
+/// Tell what `apply` would change.
+#[derive(Debug, Args)]
+pub struct DiffArgs {
+    /// The file or the folder, as for `apply`
+    #[arg(short, long, value_name = "FILE")]
+    file: PathBuf,
+    /// As for `apply`: also the documents that it would take away
+    #[arg(long, value_name = "PREFIX")]
+    prune: Option<String>,
+}
+
+pub(super) async fn diff(args: DiffArgs, client: &Client, console: &mut Console) -> Outcome {
+    let documents = read(&args.file, console)?;
+    named_once(&documents)?;
+    let request =
+        ApplyDocuments { documents, prune: args.prune, dry_run: true, ..ApplyDocuments::default() };
+    let applied = console.attend("comparing", client.call(&request)).await?;
+    if console.wants_json() {
+        return console.json(&applied.changes);
+    }
+    for PlannedChange { path, set, unset, removed, was } in &applied.changes {
+        console.line(&one_line(path))?;
+        let fields = set.keys().chain(unset).chain(was.keys().filter(|_| *removed));
+        for field in fields.collect::<BTreeSet<_>>() {
+            for (sign, values) in [('-', was), ('+', set)] {
+                if let Some(shown) = values.get(field) {
+                    console.line(&format!("  {sign} {}={}", one_line(field), value(shown)))?;
+                }
+            }
+        }
+    }
+    console.say(told(&applied));
+    Ok(())
+}

@@ -1,0 +1,56 @@
+//! `revert --all` and `verify`.
+
+use peerage_api::deeds::LostField;
+use peerage_api::going_back::{RevertSettings, Verified, VerifyHistory, WentBack, WrongChange};
+use peerage_api::{ApiError, ErrorCode};
+
+use super::super::text::{count, one_line};
+use super::deeds::as_before;
+use super::{Client, Console, Outcome, lag, reached};
+
+pub(super) async fn go_back(
+    request: &RevertSettings,
+    client: &Client,
+    console: &mut Console,
+) -> Outcome {
+    let went = lag::attend(client.call(request), client, console).await?;
+    if console.wants_json() {
+        console.json(&went)?;
+    } else {
+        let WentBack { documents, lost, dry_run, .. } = &went;
+        documents.iter().for_each(|back| console.say(one_line(&as_before(back))));
+        for LostField { path, field } in lost {
+            console.say(one_line(&format!("{path}: {field} stays: how it stood then is not kept")));
+        }
+        let all = count(documents.len() as u64, "document");
+        console.say(match dry_run {
+            true => format!("{all} would be as before; nothing was written"),
+            false => format!("{all} as before"),
+        });
+    }
+    if went.dry_run { Ok(()) } else { reached("what is as before", &went.wait) }
+}
+
+/// Checks the signatures of the history on the node that is asked.
+pub(super) async fn verify(client: &Client, console: &mut Console) -> Outcome {
+    let verified = console.attend("checking signatures", client.call(&VerifyHistory {})).await?;
+    let Verified { changes, nodes, wrong } = &verified;
+    if console.wants_json() {
+        console.json(&verified)?;
+    }
+    for WrongChange { path, stamp, writer, why } in wrong {
+        console.say(one_line(&format!("{path}, change {stamp} by {writer}: {why}")));
+    }
+    let (changes, nodes) = (count(*changes as u64, "change"), count(*nodes as u64, "node"));
+    let Some(first) = wrong.first() else {
+        console.say(format_args!("{changes} by {nodes}: each is what its node has signed"));
+        return Ok(());
+    };
+    let message = format!(
+        "some of {changes} have no valid signature of a member; the first is in {}",
+        first.path
+    );
+    let hint =
+        "`peerage settings history --by NODE` shows what a node wrote, and `revert` takes it back";
+    Err(ApiError::new(ErrorCode::Failed, message).hint(hint).into())
+}

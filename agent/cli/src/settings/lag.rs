@@ -1,0 +1,71 @@
+//! `lag`: which nodes do not hold yet what this one holds.
+
+use peerage_api::members::{Lag, ListLag};
+
+use super::super::table::Table;
+use super::super::text::{UNKNOWN, age, count, or_unknown, short};
+use super::{Client, Console, Outcome};
+
+/// How many members are named that do not have a write yet.
+const NAMED_MAX: usize = 3;
+
+pub(super) async fn lag(client: &Client, console: &mut Console) -> Outcome {
+    let members = console.attend("asking the agent", client.call(&ListLag {})).await?;
+    if console.wants_json() {
+        return console.json(&members);
+    }
+    let mut table = Table::new(&["NAME", "HOLDS", "BEHIND", "SINCE", "SAID", "WHY"]);
+    for member in &members {
+        let Lag { name, digest, in_sync, age_s, since, message, .. } = member;
+        let holds = match (in_sync, digest) {
+            (true, _) => "the same".to_owned(),
+            (false, Some(digest)) => format!("other settings ({})", short(digest)),
+            (false, None) => UNKNOWN.to_owned(),
+        };
+        let behind = member.behind.map_or(UNKNOWN.to_owned(), |behind| count(behind, "change"));
+        let said = age_s.map_or(UNKNOWN.to_owned(), |age_s| format!("{} ago", age(age_s)));
+        table.row([
+            name.as_str(),
+            &holds,
+            &behind,
+            or_unknown(since.as_deref()),
+            &said,
+            or_unknown(message.as_deref()),
+        ]);
+    }
+    console.table(&table)?;
+    match members.iter().filter(|member| !member.in_sync).count() {
+        0 => console.say("all nodes hold the same settings"),
+        behind => console.say(format_args!(
+            "{behind} of {} nodes do not hold the same yet; they get it as soon as they can",
+            members.len()
+        )),
+    }
+    Ok(())
+}
+
+/// Waits for a write, and shows how far it is on its way.
+pub(super) async fn attend<T>(
+    write: impl Future<Output = T>,
+    client: &Client,
+    console: &mut Console,
+) -> T {
+    let progress = async || Some(so_far(&client.call(&ListLag {}).await.ok()?));
+    console.attend_with("waiting for the nodes", progress, write).await
+}
+
+/// How many members hold all that this node holds, and which do not.
+fn so_far(members: &[Lag]) -> String {
+    let late = members.iter().filter(|member| !member.in_sync);
+    let named = late.clone().take(NAMED_MAX).map(|member| match &member.message {
+        Some(why) => format!("{} ({why})", member.name),
+        None => member.name.clone(),
+    });
+    let (late, named) = (late.count(), named.collect::<Vec<_>>().join(", "));
+    let (there, of) = (members.len() - late, members.len());
+    match late {
+        0 => format!("on {there} of {of}"),
+        1..=NAMED_MAX => format!("on {there} of {of}, not yet on {named}"),
+        _ => format!("on {there} of {of}, not yet on {named} and {} more", late - NAMED_MAX),
+    }
+}

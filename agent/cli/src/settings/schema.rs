@@ -1,0 +1,80 @@
+//! `schema`: which fields the documents of sections have.
+
+use clap::Args;
+use peerage_api::schema::{FieldInfo, ListSections, SectionInfo};
+use peerage_api::{ApiError, ErrorCode};
+
+use super::super::completion::sections;
+use super::super::table::Table;
+use super::{Client, Console, Outcome};
+
+/// Tell which fields a document may have.
+#[derive(Debug, Args)]
+pub struct SchemaArgs {
+    /// The section, such as storage, or the path of a document; without it, all sections
+    #[arg(add = sections())]
+    section: Option<String>,
+    /// One of its types, such as nfs
+    #[arg(value_name = "TYPE")]
+    of_type: Option<String>,
+}
+
+pub(super) async fn schema(args: SchemaArgs, client: &Client, console: &mut Console) -> Outcome {
+    let SchemaArgs { section, of_type } = args;
+    let all = section.is_none();
+    let sections =
+        client.call(&ListSections { section: section.clone().unwrap_or_default() }).await?;
+    if console.wants_json() {
+        return console.json(&sections);
+    }
+    if all {
+        let mut table = Table::new(&["SECTION", "WHAT IT IS FOR"]);
+        sections.iter().for_each(|section| table.row([&section.name, &section.about]));
+        console.table(&table)?;
+        console.say(
+            "what lies in no section is free; `peerage settings schema SECTION` tells the fields",
+        );
+        return Ok(());
+    }
+    for section in &sections {
+        show(section, of_type.as_deref(), console)?;
+    }
+    Ok(())
+}
+
+fn show(section: &SectionInfo, of_type: Option<&str>, console: &mut Console) -> Outcome {
+    let SectionInfo { name, about, types, .. } = section;
+    console.line(&format!("{name}: {about}"))?;
+    let Some(wanted) = of_type else {
+        if !types.is_empty() {
+            let mut table = Table::new(&["TYPE", "WHAT IT IS"]).indented(2);
+            types.iter().for_each(|one| table.row([&one.name, &one.about]));
+            console.table(&table)?;
+            console
+                .say(format!("`peerage settings schema {name} TYPE` tells the fields of a type"));
+        }
+        return console.table(&fields(section.fields.iter()));
+    };
+    let Some(found) = types.iter().find(|one| one.name == wanted) else {
+        let names: Vec<_> = types.iter().map(|one| one.name.as_str()).collect();
+        let hint = match &names[..] {
+            [] => "its documents are all alike: leave the type out".to_owned(),
+            names => format!("it has: {}", names.join(", ")),
+        };
+        let message = format!("{name} has no type {wanted:?}");
+        return Err(ApiError::new(ErrorCode::NotFound, message).hint(hint).into());
+    };
+    console.table(&fields(found.fields.iter().chain(&section.fields)))
+}
+
+fn fields<'f>(fields: impl Iterator<Item = &'f FieldInfo>) -> Table {
+    let mut table = Table::new(&["FIELD", "", "WHAT IT IS FOR", "EXPECTED", "DEFAULT"]).indented(2);
+    for field in fields {
+        let marks =
+            [(field.required, "required"), (field.fixed, "fixed"), (field.secret, "secret")];
+        let marks: Vec<_> = marks.into_iter().filter(|(is, _)| *is).map(|(_, mark)| mark).collect();
+        let default = field.default.as_deref().unwrap_or("-");
+        table.row([&field.name, marks.join(" ").as_str(), &field.about, &field.expected, default]);
+    }
+    table
+}

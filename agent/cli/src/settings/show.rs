@@ -1,0 +1,336 @@
+//! `list`, `get`, `history` and `conflicts`.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use clap::Args;
+use peerage_api::deeds::ListDeeds;
+use peerage_api::is_sealed;
+use peerage_api::secrets::{ExposedSecret, ListExposed, OF_USERS};
+use peerage_api::settings::{
+    Conflict, Edit, FieldMeta, Fields, GetDocument, GetHistory, ListConflicts, ListDocuments,
+    LosingEdit,
+};
+use peerage_api::{ApiError, ErrorCode, Since, composed};
+
+use super::super::completion::{fields as fields_to_name, nodes, paths};
+use super::super::table::Table;
+use super::super::text::{bare, change, count, one_line, printable, value};
+use super::{Client, Console, Outcome, deeds};
+
+/// List documents with their fields.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// Only documents whose path begins so, letter by letter: g for g1 and gateway/lan, storage/
+    /// for all below storage
+    #[arg(default_value = "", hide_default_value = true, add = paths())]
+    prefix: String,
+    /// Tell of each field who wrote it and when
+    #[arg(long, conflicts_with = "at")]
+    full: bool,
+    /// As they were then: a span back (2h) or a time (2026-01-02T03:04:05Z)
+    #[arg(long, value_name = "TIME")]
+    at: Option<Since>,
+    /// Read them out of this backup, and ask no agent: what `peerage backup` wrote, or a folder in
+    /// `backup` of a data folder
+    #[arg(long = "in", value_name = "FILE")]
+    file: Option<PathBuf>,
+}
+
+/// Who is asked: the backup, if one is named, or else the agent. Of a damaged backup it warns.
+fn asked(
+    file: Option<PathBuf>,
+    client: &Client,
+    console: &mut Console,
+) -> Result<Client, ApiError> {
+    // A damaged file is refused. Of the folder that a node kept, what is left counts.
+    if let Some(folder) = file.as_ref().filter(|file| file.is_dir())
+        && let Some(damage) = (client.backups()?.look)(folder)?.damage
+    {
+        let folder = folder.display();
+        console.warn(format_args!("{folder} is damaged, and settings may be missing: {damage}"));
+    }
+    Ok(client.on(file))
+}
+
+pub(super) async fn list(args: ListArgs, client: &Client, console: &mut Console) -> Outcome {
+    let request = ListDocuments { prefix: args.prefix, full: args.full, at: args.at };
+    let asked = asked(args.file, client, console)?;
+    let documents = console.attend("asking", asked.call(&request)).await?;
+    if console.wants_json() {
+        return console.json(&documents);
+    }
+    if documents.is_empty() {
+        console.say("no documents");
+    }
+    for document in &documents {
+        console.line(&one_line(&document.path))?;
+        console.table(&fields(&document.fields, document.meta.as_ref()).indented(2))?;
+        warn_of(&document.path, &document.faults, console);
+        if !document.lost.is_empty() {
+            let fields = document.lost.join(", ");
+            console.warn(one_line(&format!(
+                "{}: how {fields} stood then is not kept any more",
+                document.path
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Says what does not fit the section of a document.
+fn warn_of(path: &str, faults: &[String], console: &mut Console) {
+    for fault in faults {
+        console.warn(one_line(&format!("{path} does not fit its section: {fault}")));
+    }
+}
+
+/// A row for each field, with the field's origin where that was asked for.
+fn fields(fields: &Fields, meta: Option<&BTreeMap<String, FieldMeta>>) -> Table {
+    let mut table = match meta {
+        Some(_) => Table::new(&["FIELD", "VALUE", "STAMP", "WRITER", "ACTOR"]),
+        None => Table::default(),
+    };
+    for (field, shown) in fields {
+        let shown = value(shown);
+        match meta.map(|meta| meta.get(field)) {
+            None => table.row([field, &shown]),
+            Some(None) => table.row([field, &shown, "-", "-", "-"]),
+            Some(Some(meta)) => {
+                table.row([field, &shown, &meta.stamp, &meta.writer, &meta.actor]);
+            }
+        }
+    }
+    table
+}
+
+/// Print a document, or the bare value of one of its fields.
+#[derive(Debug, Args)]
+pub struct GetArgs {
+    /// The document
+    #[arg(add = paths())]
+    path: String,
+    /// One of its fields
+    #[arg(add = fields_to_name())]
+    field: Option<String>,
+    /// Tell of each field who wrote it and when
+    #[arg(long, conflicts_with = "field")]
+    full: bool,
+    /// Show the secrets, too. It takes the right to see them, and is told as an event
+    #[arg(long)]
+    reveal: bool,
+    /// As it was right after the change with this stamp, as `history` tells it
+    #[arg(long, value_name = "STAMP", conflicts_with = "full")]
+    at: Option<String>,
+    /// Read it out of this backup, and ask no agent: what `peerage backup` wrote, or a folder in
+    /// `backup` of a data folder
+    #[arg(long = "in", value_name = "FILE")]
+    file: Option<PathBuf>,
+}
+
+/// Fails where secrets were asked for that do not open: their fields, each with the reason.
+fn all_opened<'d>(unopened: impl Iterator<Item = (&'d String, &'d String)>) -> Outcome {
+    let told = Vec::from_iter(
+        unopened.map(|(field, why)| one_line(&format!("{field} does not open: {why}"))),
+    );
+    if told.is_empty() {
+        Ok(())
+    } else {
+        Err(ApiError::new(ErrorCode::Refused, told.join("; ")).into())
+    }
+}
+
+pub(super) async fn get(args: GetArgs, client: &Client, console: &mut Console) -> Outcome {
+    let request =
+        GetDocument { path: args.path, at: args.at, full: args.full, reveal: args.reveal };
+    let document = asked(args.file, client, console)?.call(&request).await?;
+    let Some(field) = args.field else {
+        if console.wants_json() {
+            return console.json(&document).and_then(|()| all_opened(document.unopened.iter()));
+        }
+        console.table(&fields(&document.fields, document.meta.as_ref()))?;
+        warn_of(&document.path, &document.faults, console);
+        for tried in &document.tried {
+            let fields = tried.fields.join(", ");
+            console.say(format_args!(
+                "{fields} tried by {} on {} until {}; to keep it: peerage settings confirm {}",
+                tried.actor, tried.writer, tried.until, document.path
+            ));
+        }
+        if let Some(fields) = &document.in_force {
+            console.say(match change(fields, &[], false) {
+                fields if fields.is_empty() => "no state without faults is known".to_owned(),
+                fields => format!("the latest state that fits: {fields}"),
+            });
+        }
+        return all_opened(document.unopened.iter());
+    };
+    let Some(found) = document.fields.get(&*composed(&field)) else {
+        let message = format!("there is no field {field:?} in {}", document.path);
+        let fields: Vec<&str> = document.fields.keys().map(String::as_str).collect();
+        let hint = format!("it has: {}", fields.join(", "));
+        return Err(ApiError::new(ErrorCode::NotFound, message).hint(hint).into());
+    };
+    all_opened(document.unopened.get_key_value(&*composed(&field)).into_iter())?;
+    if is_sealed(found) && !console.wants_json() {
+        let message = format!("{field} is a secret");
+        let hint = format!("`peerage settings get {} {field} --reveal` shows it", document.path);
+        return Err(ApiError::new(ErrorCode::Refused, message).hint(hint).into());
+    }
+    match (console.wants_json(), console.shows_to_a_person()) {
+        (true, _) => console.json(found),
+        (false, true) => console.line(&printable(&bare(found))),
+        (false, false) => console.line(&bare(found)),
+    }
+}
+
+/// Tell what was written to a document, or by a node.
+#[derive(Debug, Args)]
+pub struct HistoryArgs {
+    /// The document; with --by: only the settings at or below this path
+    #[arg(required_unless_present = "by", add = paths())]
+    path: Option<String>,
+    /// All that this node has signed: its name, its id, or the beginning of its id
+    #[arg(long, value_name = "NODE", conflicts_with = "file", add = nodes())]
+    by: Option<String>,
+    /// With --by: from when on, as a span back (2h), a time (2026-01-02T03:04:05Z), or ever
+    #[arg(long, value_name = "TIME", requires = "by", default_value = "ever")]
+    since: Since,
+    /// Read it out of this backup, and ask no agent: what `peerage backup` wrote, or a folder in
+    /// `backup` of a data folder
+    #[arg(long = "in", value_name = "FILE")]
+    file: Option<PathBuf>,
+}
+
+pub(super) async fn history(args: HistoryArgs, client: &Client, console: &mut Console) -> Outcome {
+    let HistoryArgs { path, by, since, file } = args;
+    if let Some(node) = by {
+        return deeds::list(ListDeeds { node, since, path }, client, console).await;
+    }
+    let asked = asked(file, client, console)?;
+    let entries = asked.call(&GetHistory { path: path.unwrap_or_default() }).await?;
+    if console.wants_json() {
+        return console.json(&entries);
+    }
+    let mut table = Table::new(&["STAMP", "AT", "WRITER", "ACTOR", "SHOWS", "CHANGE"]);
+    for entry in &entries {
+        let mut said = change(&entry.set, &entry.unset, entry.removed);
+        if let Some(until) = &entry.tried_until {
+            said = format!("{said} (tried until {until})");
+        }
+        if !entry.left_out.is_empty() {
+            let fields = entry.left_out.join(", ");
+            said = format!("{said} (and values of {fields}, which history has let go)");
+        }
+        table.row([
+            entry.stamp.as_str(),
+            &entry.at,
+            &entry.writer,
+            &entry.actor,
+            if entry.current { "yes" } else { "no" },
+            said.trim_start(),
+        ]);
+    }
+    console.table(&table)
+}
+
+pub(super) async fn secrets(client: &Client, console: &mut Console) -> Outcome {
+    let exposed = client.call(&ListExposed {}).await?;
+    if console.wants_json() {
+        return console.json(&exposed);
+    }
+    let mut table = Table::new(&["DOCUMENT", "FIELD", "KNOWN TO"]);
+    for ExposedSecret { path, field, known_to } in &exposed {
+        let known_to = match known_to.as_slice() {
+            [] => "no member can open it".to_owned(),
+            names => names.join(", "),
+        };
+        table.row([&one_line(path), field, &known_to]);
+    }
+    match exposed.len() {
+        0 => console.say("no node that is gone knows a secret"),
+        secrets => {
+            console.table(&table)?;
+            console.say(format_args!(
+                "{} to set anew: change each where it is used, then here with `peerage settings set`",
+                count(secrets as u64, "secret")
+            ));
+            if exposed.iter().any(|secret| secret.path.starts_with(OF_USERS)) {
+                console.say("`peerage user totp NAME` gives a user a new key for its codes");
+            }
+            if exposed.iter().any(|secret| secret.path == "ca") {
+                console.say("`peerage ca rotate`, and then --finish, gives the CA a new key");
+            }
+            let keys = exposed.iter().filter(|secret| secret.field == "key");
+            for name in keys.filter_map(|secret| secret.path.strip_prefix("acme/accounts/")) {
+                console.say(format_args!(
+                    "`peerage acme account rollover {name}` gives that account a new key"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn conflicts(client: &Client, console: &mut Console) -> Outcome {
+    let conflicts = client.call(&ListConflicts {}).await?;
+    if console.wants_json() {
+        return console.json(&conflicts);
+    }
+    if conflicts.is_empty() {
+        console.say("no conflicts");
+        return Ok(());
+    }
+    for conflict in &conflicts {
+        let Conflict { path, field, .. } = conflict;
+        console.line(&one_line(&format!("{path} {field}")))?;
+        console.table(&sides(conflict))?;
+    }
+    let conflicts = count(conflicts.len() as u64, "conflict");
+    console.say(format_args!(
+        "{conflicts}; to settle one: peerage settings settle PATH FIELD --take mine|theirs|VALUE"
+    ));
+    Ok(())
+}
+
+fn sides(Conflict { winner, losers, .. }: &Conflict) -> Table {
+    let mut table = Table::default().indented(2);
+    table.row(edit("shows", winner, ""));
+    for LosingEdit { edit: lost, change: written } in losers {
+        let written = change(&written.set, &written.unset, written.removed);
+        table.row(edit("lost", lost, &format!("with: {written}")));
+    }
+    table
+}
+
+fn edit(role: &str, edit: &Edit, note: &str) -> [String; 5] {
+    let shown = edit.value.as_ref().map_or("(unset)".to_owned(), value);
+    let by = format!("by {} on {}", edit.actor, edit.writer);
+    [role.to_owned(), shown, by, edit.at.clone(), note.to_owned()]
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_conflict_shows_both_edits_and_the_whole_change_that_lost() {
+        let edit = |stamp: &str, value: u32| {
+            json!({"stamp": stamp, "value": value, "writer": "pve-1", "actor": "root",
+                   "at": "2026-01-02T03:04:05Z"})
+        };
+        let mut lost = edit("1.0", 9);
+        lost["change"] = json!({"set": {"size": 9, "tier": "b"}});
+        let conflict: Conflict = serde_json::from_value(json!({
+            "path": "storage/nas1", "field": "size", "winner": edit("2.0", 8), "losers": [lost],
+        }))
+        .unwrap();
+        let expected = "
+  shows  8  by root on pve-1  2026-01-02T03:04:05Z
+  lost   9  by root on pve-1  2026-01-02T03:04:05Z  with: set size=9 tier=b
+";
+        assert_eq!(sides(&conflict).to_string(), expected[1..]);
+    }
+}

@@ -1,0 +1,425 @@
+//! `set`, `unset` and `revert`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::{fs, mem};
+
+use clap::Args;
+use peerage_api::deeds::RevertDeeds;
+use peerage_api::going_back::RevertSettings;
+use peerage_api::schema::ListSections;
+use peerage_api::settings::{
+    GetDocument, RemoveDocument, Revert, SetFields, SettleConflict, WriteOutcome,
+};
+use peerage_api::trial::ConfirmTrial;
+use peerage_api::{ApiError, ErrorCode, Operation, Since, Span, Whole, is_sealed, values};
+use serde_json::Value;
+
+use super::super::completion::{assignments, fields, nodes, paths};
+use super::{Client, Console, Outcome, Stop, WaitArgs, deeds, going_back, lag, reached};
+
+/// Set fields of a document.
+#[derive(Debug, Args)]
+pub struct SetArgs {
+    /// The document, such as storage/nas1
+    #[arg(add = paths())]
+    path: String,
+    /// What to set. VALUE is JSON where it reads as JSON (true, [1], {"a": 1}), a number only where it
+    /// prints back as it is typed (1.5, not 1.50), else a text. FIELD=@FILE sets the text of the file
+    /// as it is, FIELD=- that of stdin (a terminal asks for a secret); '"@x"' is a text that begins so
+    #[arg(required = true, value_name = "FIELD=VALUE", add = assignments())]
+    fields: Vec<Assignment>,
+    /// Write only if the document still has this ETag, as `get --json` shows it; with `nothing`, only if there
+    /// is no such document
+    #[arg(long, value_name = "ETAG")]
+    if_match: Option<String>,
+    /// The values are secrets: they are sealed, and only `get --reveal` shows them. Fields of sections that are
+    /// secret need no such word
+    #[arg(long)]
+    secret: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+/// One `FIELD=VALUE`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Assignment {
+    field: String,
+    given: Given,
+}
+
+/// Where the value of an assignment is.
+#[derive(Debug, Clone, PartialEq)]
+enum Given {
+    /// In the argument itself.
+    Typed(Value),
+    /// The text of this file.
+    File(PathBuf),
+    /// The text of stdin.
+    Stdin,
+}
+
+impl Given {
+    /// The value. With a `prompt`, a person types it in one line that is not shown.
+    fn value(self, prompt: Option<&str>, console: &mut Console) -> Result<Value, Stop> {
+        match self {
+            Self::Typed(value) => Ok(value),
+            Self::Stdin => match prompt {
+                Some(field) => asked(field, console).map(Value::String),
+                None => Ok(Value::String(console.read_all()?)),
+            },
+            // The file is kept to the last byte: a program reads later what was put in.
+            Self::File(path) => match fs::read_to_string(&path) {
+                Ok(text) => Ok(Value::String(text)),
+                Err(error) => {
+                    let message = format!("cannot read {}: {error}", path.display());
+                    Err(ApiError::new(ErrorCode::BadRequest, message).into())
+                }
+            },
+        }
+    }
+}
+
+/// Asks a person for a secret of one line.
+fn asked(field: &str, console: &mut Console) -> Result<String, Stop> {
+    let typed = console.secret(field)?.unwrap_or_default();
+    if ["", "{"].contains(&typed.trim()) || typed.starts_with("-----BEGIN") {
+        let error = ApiError::new(
+            ErrorCode::BadRequest,
+            format!("{field} was not set: type it in one line"),
+        );
+        return Err(error.hint(format!("give a secret of several lines by {field}=@FILE")).into());
+    }
+    Ok(typed)
+}
+
+impl FromStr for Assignment {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (field, value) = text.split_once('=').ok_or("there is no = in it")?;
+        if field.is_empty() {
+            return Err("there is no field before the =".to_owned());
+        }
+        let given = match value.strip_prefix('@') {
+            Some(file) if !file.is_empty() => Given::File(file.into()),
+            _ if value == "-" => Given::Stdin,
+            _ => Given::Typed(values::typed(value).map_err(|error| error.to_string())?),
+        };
+        Ok(Self { field: field.to_owned(), given })
+    }
+}
+
+pub(super) async fn set(args: SetArgs, client: &Client, console: &mut Console) -> Outcome {
+    let set = given(&args.path, args.fields, args.secret, client, console).await?;
+    let request = SetFields {
+        path: args.path,
+        set,
+        if_match: args.if_match,
+        secret: args.secret,
+        wait: args.wait.wait,
+        timeout: Some(args.wait.timeout),
+        ..SetFields::default()
+    };
+    write(&request, client, console).await
+}
+
+/// Set fields of a document for a while.
+#[derive(Debug, Args)]
+pub struct TryArgs {
+    /// The document
+    #[arg(add = paths())]
+    path: String,
+    /// What to set, as `set` takes it
+    #[arg(required_unless_present = "unset", value_name = "FIELD=VALUE", add = assignments())]
+    fields: Vec<Assignment>,
+    /// A field to take away; may be given several times
+    #[arg(long, value_name = "FIELD", add = fields())]
+    unset: Vec<String>,
+    /// The values are secrets, as with `set`
+    #[arg(long)]
+    secret: bool,
+    /// How long the change holds unless it is confirmed, at most a day
+    #[arg(long = "for", value_name = "SPAN", default_value = "60s")]
+    lasts: Span,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+pub(super) async fn try_out(args: TryArgs, client: &Client, console: &mut Console) -> Outcome {
+    let TryArgs { path, fields, unset, secret, lasts, wait } = args;
+    let WaitArgs { wait, timeout } = wait;
+    let set = given(&path, fields, secret, client, console).await?;
+    let request = SetFields {
+        path: path.clone(),
+        set,
+        unset,
+        wait,
+        timeout: Some(timeout),
+        try_for: Some(lasts),
+        secret,
+        ..SetFields::default()
+    };
+    let outcome = written(&request, client, console).await?;
+    if outcome.changed {
+        // A trial that cuts nodes off is not on all of them, and must not be lost without a word.
+        console.say(format_args!(
+            "all nodes go back by themselves in {lasts}, unless: peerage settings confirm {path}"
+        ));
+    }
+    reached(&outcome.path, &outcome.wait)
+}
+
+/// Make what is tried in a document stay.
+#[derive(Debug, Args)]
+pub struct ConfirmArgs {
+    /// The document
+    #[arg(add = paths())]
+    path: String,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+pub(super) async fn confirm(args: ConfirmArgs, client: &Client, console: &mut Console) -> Outcome {
+    let ConfirmArgs { path, wait: WaitArgs { wait, timeout } } = args;
+    write(&ConfirmTrial { path, wait, timeout: Some(timeout), if_match: None }, client, console)
+        .await
+}
+
+/// The values that are given to fields, read from where they are.
+pub(crate) async fn given(
+    path: &str,
+    fields: Vec<Assignment>,
+    are_secret: bool,
+    client: &Client,
+    console: &mut Console,
+) -> Result<BTreeMap<String, Value>, Stop> {
+    let mut set = BTreeMap::new();
+    let mut stdin_is_read = false;
+    let secrets = secret_fields(path, client).await;
+    for Assignment { field, given } in fields {
+        let is_secret = are_secret || secrets.contains(&field);
+        if is_secret && matches!(given, Given::Typed(_)) {
+            warn_of_secret(&field, console);
+        }
+        let prompt = (is_secret && console.can_ask()).then_some(field.as_str());
+        if given == Given::Stdin && prompt.is_none() && mem::replace(&mut stdin_is_read, true) {
+            let message = "stdin can be the value of one field only";
+            return Err(ApiError::new(ErrorCode::BadRequest, message).into());
+        }
+        if set.insert(field.clone(), given.value(prompt, console)?).is_some() {
+            let message = format!("the field {field:?} is set twice");
+            return Err(ApiError::new(ErrorCode::BadRequest, message).into());
+        }
+    }
+    Ok(set)
+}
+
+/// The fields of a document that are secrets: by its section, or since they were set as secrets.
+async fn secret_fields(path: &str, client: &Client) -> BTreeSet<String> {
+    // Most documents are of no section, and most fields are no secrets.
+    let sections = client.call(&ListSections { section: path.to_owned() }).await;
+    let sections = sections.unwrap_or_default();
+    let types = sections.iter().flat_map(|section| &section.types).flat_map(|one| &one.fields);
+    let fields = types.chain(sections.iter().flat_map(|section| &section.fields));
+    let of_section = fields.filter(|field| field.secret).map(|field| field.name.clone());
+    let stored =
+        client.call(&GetDocument { path: path.to_owned(), ..GetDocument::default() }).await;
+    let sealed = stored
+        .into_iter()
+        .flat_map(|document| document.fields)
+        .filter(|(_, value)| is_sealed(value));
+    of_section.chain(sealed.map(|(field, _)| field)).collect()
+}
+
+/// Warns of a secret that was typed as an argument: other users of the host see it while the command runs, and
+/// the shell keeps it.
+fn warn_of_secret(field: &str, console: &mut Console) {
+    console.warn(format_args!(
+        "{field} is a secret, and it stands in your shell's history now: better set it by \
+         {field}=- or {field}=@FILE"
+    ));
+}
+
+/// Take fields of a document away, or the whole document.
+#[derive(Debug, Args)]
+pub struct UnsetArgs {
+    /// The document
+    #[arg(add = paths())]
+    path: String,
+    /// The fields; without any, the whole document
+    #[arg(value_name = "FIELD", add = fields())]
+    fields: Vec<String>,
+    /// Also remove the documents that refer to it; without this it stays where there are any
+    #[arg(long, conflicts_with = "fields")]
+    force: bool,
+    /// Only if the document still has this ETag, as `get --json` tells it
+    #[arg(long, value_name = "ETAG")]
+    if_match: Option<String>,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+pub(super) async fn unset(args: UnsetArgs, client: &Client, console: &mut Console) -> Outcome {
+    let UnsetArgs { path, fields, force, if_match, wait: WaitArgs { wait, timeout } } = args;
+    let timeout = Some(timeout);
+    if fields.is_empty() {
+        let request = RemoveDocument { path, force, wait, timeout, if_match };
+        return write(&request, client, console).await;
+    }
+    let request =
+        SetFields { path, unset: fields, if_match, wait, timeout, ..SetFields::default() };
+    write(&request, client, console).await
+}
+
+/// Make a document what it was after an earlier change, or take back what a node wrote.
+#[derive(Debug, Args)]
+pub struct RevertArgs {
+    /// The document; with --by or --all: only the settings at or below this path
+    #[arg(required_unless_present_any = ["by", "all"], add = paths())]
+    path: Option<String>,
+    /// The stamp of that change, as `history` tells it
+    #[arg(required_unless_present_any = ["by", "all"], conflicts_with_all = ["by", "all"])]
+    stamp: Option<String>,
+    /// All settings, as they were at the time of --at
+    #[arg(long, requires = "at", conflicts_with = "by")]
+    all: bool,
+    /// With --all: a span back (2h) or a time (2026-01-02T03:04:05Z)
+    #[arg(long, value_name = "TIME", requires = "all")]
+    at: Option<Since>,
+    /// What this node wrote: its name, its id, or the beginning of its id
+    #[arg(long, value_name = "NODE", requires = "since", add = nodes())]
+    by: Option<String>,
+    /// With --by: from when on, as a span back (2h), a time (2026-01-02T03:04:05Z), or ever
+    #[arg(long, value_name = "TIME", requires = "by")]
+    since: Option<Since>,
+    /// With --by or --all: only tell what would be taken back
+    #[arg(long, conflicts_with = "stamp")]
+    dry_run: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+pub(super) async fn revert(args: RevertArgs, client: &Client, console: &mut Console) -> Outcome {
+    let RevertArgs { path, stamp, all: _, at, by, since, dry_run, wait } = args;
+    let WaitArgs { wait, timeout } = wait;
+    if let Some(at) = at {
+        let request = RevertSettings { at, path, dry_run, wait, timeout: Some(timeout) };
+        return going_back::go_back(&request, client, console).await;
+    }
+    if let (Some(node), Some(since)) = (by, since) {
+        let request = RevertDeeds { node, since, path, dry_run, wait, timeout: Some(timeout) };
+        return deeds::take_back(&request, client, console).await;
+    }
+    let (path, stamp) = (path.unwrap_or_default(), stamp.unwrap_or_default());
+    let request = Revert { path, stamp, if_match: None, wait, timeout: Some(timeout) };
+    write(&request, client, console).await
+}
+
+/// Decide which edit of a conflict is to hold.
+#[derive(Debug, Args)]
+pub struct SettleArgs {
+    /// The document
+    #[arg(add = paths())]
+    path: String,
+    /// The field, as `conflicts` tells it
+    #[arg(add = fields())]
+    field: String,
+    /// What is to hold: mine, the edit that was written on this node; theirs, the one that was written on
+    /// another; or any other value, as `set` takes it
+    #[arg(long, value_name = "mine|theirs|VALUE", required_unless_present = "stamp")]
+    take: Option<String>,
+    /// The edit with this stamp is to hold, as `conflicts --json` tells it
+    #[arg(long, value_name = "STAMP", conflicts_with = "take")]
+    stamp: Option<String>,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+pub(super) async fn settle(args: SettleArgs, client: &Client, console: &mut Console) -> Outcome {
+    let SettleArgs { path, field, take, stamp, wait: WaitArgs { wait, timeout } } = args;
+    let (take, value) = match take {
+        Some(side) if ["mine", "theirs"].contains(&side.as_str()) => (Some(side), None),
+        Some(value) => {
+            if secret_fields(&path, client).await.contains(&field) {
+                warn_of_secret(&field, console);
+            }
+            let value = values::typed(&value);
+            let wrong =
+                |error: values::TypedError| ApiError::new(ErrorCode::BadRequest, error.to_string());
+            (None, Some(value.map_err(wrong)?))
+        }
+        None => (stamp, None),
+    };
+    let request = SettleConflict { path, field, take, value, wait, timeout: Some(timeout) };
+    write(&request, client, console).await
+}
+
+async fn write<O>(request: &O, client: &Client, console: &mut Console) -> Outcome
+where
+    O: Operation<Answer = Whole<WriteOutcome>>,
+{
+    let outcome = written(request, client, console).await?;
+    reached(&outcome.path, &outcome.wait)
+}
+
+/// Writes, and tells what that did.
+async fn written<O>(
+    request: &O,
+    client: &Client,
+    console: &mut Console,
+) -> Result<WriteOutcome, Stop>
+where
+    O: Operation<Answer = Whole<WriteOutcome>>,
+{
+    let outcome = lag::attend(client.call(request), client, console).await?;
+    if console.wants_json() {
+        console.json(&outcome)?;
+    } else {
+        console.say(told(&outcome));
+    }
+    Ok(outcome)
+}
+
+/// What a write did, for people.
+pub(super) fn told(outcome: &WriteOutcome) -> String {
+    let WriteOutcome { path, wait, .. } = outcome;
+    match (outcome.changed, wait.of) {
+        (false, _) => format!("{path}: nothing to change"),
+        (true, 0 | 1) => format!("{path}: written"),
+        (true, of) => format!("{path}: written, on {} of {of} nodes so far", wait.reached),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_value_is_json_where_it_reads_as_json_and_prints_back() {
+        let given = |text: &str| text.parse::<Assignment>().unwrap().given;
+        for (text, value) in [
+            ("a=1", json!(1)),
+            ("a=true", json!(true)),
+            ("a=[1, \"x\"]", json!([1, "x"])),
+            ("a=\"1\"", json!("1")),
+            ("a=1.10", json!("1.10")),
+            ("a=10.0.0.5", json!("10.0.0.5")),
+            ("a=", json!("")),
+            ("a=b=c", json!("b=c")),
+            ("a=@", json!("@")),
+            ("a=\"@x\"", json!("@x")),
+            ("a=\"-\"", json!("-")),
+        ] {
+            assert_eq!(given(text), Given::Typed(value), "{text}");
+        }
+        assert_eq!(given("a=@/b"), Given::File("/b".into()));
+        assert_eq!(given("a=-"), Given::Stdin);
+        for wrong in ["a", "=a", "a={\"b\":1,}", "a=[1.10]"] {
+            assert!(wrong.parse::<Assignment>().is_err(), "{wrong}");
+        }
+    }
+}

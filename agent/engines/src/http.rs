@@ -1,0 +1,131 @@
+//! HTTP/1.1 on the unix socket of an engine.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::{CONTENT_TYPE, HOST};
+use hyper::http::request::Builder;
+use hyper::{Method, Request, Response};
+use hyper_util::rt::TokioIo;
+use peerage_model::guests::Health;
+use serde::de::DeserializeOwned;
+use tokio::net::UnixStream;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::driver::Trouble;
+use super::finding::Site;
+use super::systemd;
+
+/// How long an answer may be, in bytes. 2,000 containers take about 3 MB.
+const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// From how many bytes on an answer is read on another thread, so that the mesh does not wait for it.
+const LARGE_BYTES: usize = 64 * 1024;
+
+/// How long systemd may take to say whether an engine runs.
+const SYSTEMD_MAX: Duration = Duration::from_secs(1);
+
+/// Requests to one engine, one after the other, on a connection that is kept.
+pub(super) struct Client {
+    site: Site,
+    kept: Option<Connection>,
+}
+
+/// A connection, which closes when it is dropped.
+pub(super) struct Connection {
+    sender: SendRequest<Full<Bytes>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Client {
+    pub(super) fn new(site: &Site) -> Self {
+        Self { site: site.clone(), kept: None }
+    }
+
+    /// Sends a request, and reads the whole answer.
+    pub(super) async fn ask(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: &str,
+    ) -> Result<Response<Bytes>, Trouble> {
+        let kept = match self.kept.take() {
+            Some(mut kept) => kept.sender.ready().await.ok().map(|()| kept),
+            None => None,
+        };
+        let mut connection = match kept {
+            Some(kept) => kept,
+            None => self.connect().await?,
+        };
+        let (head, body) =
+            connection.send(Request::builder().method(method).uri(path), body).await?.into_parts();
+        let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(|error| {
+            match error.is::<LengthLimitError>() {
+                true => Trouble::failed(format!(
+                    "its answer is longer than {} MiB",
+                    BODY_BYTES_MAX >> 20
+                )),
+                false => Trouble::failed(format!("its answer breaks off: {error}")),
+            }
+        })?;
+        self.kept = Some(connection);
+        Ok(Response::from_parts(head, body.to_bytes()))
+    }
+
+    /// Sends a request whose answer has no end, on a connection of its own.
+    pub(super) async fn open(
+        &self,
+        request: Builder,
+    ) -> Result<(Response<Incoming>, Connection), Trouble> {
+        let mut connection = self.connect().await?;
+        Ok((connection.send(request, "").await?, connection))
+    }
+
+    pub(super) fn close(&mut self) {
+        self.kept = None;
+    }
+
+    async fn connect(&self) -> Result<Connection, Trouble> {
+        let Site { place, source, .. } = &self.site;
+        // A call would have systemd start the engine again, even one that comes while the engine stops.
+        if let Some(units) = self.site.units()
+            && timeout(SYSTEMD_MAX, systemd::waits_for_call(units)).await.unwrap_or(false)
+        {
+            return Err(Trouble::new(Health::Absent, format!("{units}.service does not run")));
+        }
+        let stream =
+            UnixStream::connect(place).await.map_err(|error| Trouble::at(place, &error))?;
+        // A user can make its socket a link to that of root, or of another user.
+        if source.user.is_some() && stream.peer_cred().ok().map(|peer| peer.uid()) != source.user {
+            return Err(Trouble::failed(format!("another user listens on {}", place.display())));
+        }
+        let (sender, connection) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(Trouble::failed)?;
+        let task = tokio::spawn(async move { drop(connection.with_upgrades().await) });
+        Ok(Connection { sender, _task: AbortOnDropHandle::new(task) })
+    }
+}
+
+impl Connection {
+    async fn send(&mut self, request: Builder, body: &str) -> Result<Response<Incoming>, Trouble> {
+        let request = request.header(HOST, "localhost").header(CONTENT_TYPE, "application/json");
+        let request = request.body(Full::from(body.to_owned())).map_err(Trouble::failed)?;
+        self.sender.send_request(request).await.map_err(|error| match error.is_parse() {
+            true => Trouble::failed(format!("its answer is no HTTP: {error}")),
+            false => Trouble::new(Health::Absent, "it hung up without an answer"),
+        })
+    }
+}
+
+/// Reads an answer as JSON.
+pub(super) async fn json<T: DeserializeOwned + Send + 'static>(body: Bytes) -> Result<T, Trouble> {
+    let is_large = body.len() >= LARGE_BYTES;
+    let read = move || serde_json::from_slice(&body);
+    let read = if is_large { spawn_blocking(read).await.map_err(Trouble::failed)? } else { read() };
+    read.map_err(|error| Trouble::failed(format!("its answer makes no sense: {error}")))
+}

@@ -1,0 +1,329 @@
+//! Incus, and LXD, which speaks the same REST API.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::header::{CONNECTION, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE};
+use hyper::{Method, Request};
+use hyper_util::rt::TokioIo;
+use peerage_api::text::url_encoded;
+use peerage_model::guests::{
+    Action, Engine, GUESTS_MAX, Guest, Kind, Manager, ManagerKind, Order, State, Taken,
+    machine_mark,
+};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::json;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::driver::{Driver, Trouble, time_ms};
+use super::finding::Site;
+use super::http::{self, Client};
+use super::processes;
+
+/// How long one instance may take to tell its process, and how long a list goes on asking. One silent VM must not hide
+/// the others.
+const STATE_MAX: Duration = Duration::from_secs(1);
+
+/// After how long a list asks a VM again, whose addresses come late, and an instance that has not answered.
+const STATE_AGAIN: Duration = Duration::from_secs(30);
+
+/// The opcodes of WebSocket frames (RFC 6455, section 5.2).
+const CLOSE: u8 = 8;
+const PING: u8 = 9;
+const PONG: u8 = 10;
+
+pub(super) struct Incus {
+    client: Client,
+    /// The name of this host in a cluster of Incus, whose list has the instances of all its members.
+    location: Option<String>,
+    /// What each instance that runs has told, and when, by its id and its start.
+    runs: BTreeMap<(String, Option<u64>), (Run, Instant)>,
+    is_behind: bool,
+    events: Option<(Arc<Notify>, AbortOnDropHandle<()>)>,
+}
+
+#[derive(Deserialize)]
+struct Envelope<T> {
+    metadata: Option<T>,
+    #[serde(default)]
+    error: String,
+    #[serde(default)]
+    operation: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Server {
+    environment: Environment,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Environment {
+    server_name: String,
+    server_clustered: bool,
+}
+
+#[derive(Deserialize)]
+struct Instance {
+    name: String,
+    project: Option<String>,
+    r#type: Option<String>,
+    status: String,
+    status_code: u32,
+    location: Option<String>,
+    ephemeral: Option<bool>,
+    last_used_at: Option<String>,
+    config: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Run {
+    pid: i64,
+    network: Option<BTreeMap<String, Interface>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Interface {
+    addresses: Option<Vec<Address>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Address {
+    address: String,
+    scope: String,
+}
+
+impl Incus {
+    pub(super) fn new(site: &Site) -> Self {
+        Self {
+            client: Client::new(site),
+            location: None,
+            runs: BTreeMap::new(),
+            is_behind: false,
+            events: None,
+        }
+    }
+
+    async fn ask<T: DeserializeOwned + Send + 'static>(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: &str,
+    ) -> Result<Envelope<T>, Trouble> {
+        let answer = self.client.ask(method, path, body).await?;
+        let status = answer.status();
+        if status.is_success() {
+            return http::json(answer.into_body()).await;
+        }
+        let refusal = http::json::<Envelope<IgnoredAny>>(answer.into_body()).await;
+        Err(Trouble::failed(format!(
+            "{} ({status})",
+            refusal.map(|it| it.error).unwrap_or_default()
+        )))
+    }
+
+    async fn get<T: DeserializeOwned + Send + 'static>(
+        &mut self,
+        path: &str,
+    ) -> Result<T, Trouble> {
+        let envelope = self.ask(Method::GET, path, "").await?;
+        envelope
+            .metadata
+            .ok_or_else(|| Trouble::failed(format!("its answer is empty: {}", envelope.error)))
+    }
+}
+
+impl Driver for Incus {
+    async fn connect(&mut self) -> Result<(), Trouble> {
+        let Server { environment } = self.get("/1.0").await?;
+        self.location = environment.server_clustered.then_some(environment.server_name);
+        Ok(())
+    }
+
+    async fn follow(&mut self) -> Result<(), Trouble> {
+        let request = Request::get("/1.0/events?type=lifecycle&all-projects=true")
+            .header(CONNECTION, "Upgrade")
+            .header(UPGRADE, "websocket")
+            .header(SEC_WEBSOCKET_VERSION, "13")
+            .header(SEC_WEBSOCKET_KEY, data_encoding::BASE64.encode(&rand::random::<[u8; 16]>()));
+        let (answer, _connection) = self.client.open(request).await?;
+        let (socket, news) = (hyper::upgrade::on(answer).await, Arc::new(Notify::new()));
+        let told = news.clone();
+        let reading = tokio::spawn(async move {
+            // An engine without events is listed anew after each break.
+            if let Ok(socket) = socket {
+                let _ = read_events(TokioIo::new(socket), &told).await;
+            }
+        });
+        self.events = Some((news, AbortOnDropHandle::new(reading)));
+        Ok(())
+    }
+
+    async fn list(&mut self) -> Result<Vec<Guest>, Trouble> {
+        let all: Vec<Instance> = self.get("/1.0/instances?recursion=1&all-projects=true").await?;
+        let own =
+            all.into_iter().filter(|it| self.location.is_none() || it.location == self.location);
+        let mut guests: Vec<Guest> = own.take(GUESTS_MAX + 1).map(guest).collect();
+        let (mut before, begun) = (std::mem::take(&mut self.runs), Instant::now());
+        self.is_behind = false;
+        for guest in
+            guests.iter_mut().filter(|it| matches!(it.state, State::Running | State::Paused))
+        {
+            let key = (guest.id.clone(), guest.since_ms);
+            let is_old = |(run, at): &(Run, Instant)| {
+                (guest.kind == Kind::Vm || run.pid == 0) && at.elapsed() >= STATE_AGAIN
+            };
+            let (run, at) = match before.remove(&key) {
+                Some(known) if !is_old(&known) || begun.elapsed() >= STATE_MAX => known,
+                None if begun.elapsed() >= STATE_MAX => {
+                    self.is_behind = true;
+                    continue;
+                }
+                _ => {
+                    let told = timeout(STATE_MAX, self.get(&state_path(&guest.id))).await;
+                    (told.ok().and_then(Result::ok).unwrap_or_default(), Instant::now())
+                }
+            };
+            guest.pid = u32::try_from(run.pid).ok().filter(|pid| *pid != 0);
+            // The addresses of a container are read from its process, again and again.
+            if guest.kind == Kind::Vm || !guest.pid.is_some_and(processes::exists) {
+                let all = run
+                    .network
+                    .iter()
+                    .flat_map(BTreeMap::values)
+                    .flat_map(|it| it.addresses.iter().flatten());
+                guest.addresses = all
+                    .filter(|it| it.scope == "global")
+                    .filter_map(|it| it.address.parse().ok())
+                    .collect();
+            }
+            self.runs.insert(key, (run, at));
+        }
+        Ok(guests)
+    }
+
+    async fn changed(&mut self) -> bool {
+        let Some((news, reading)) = self.events.as_mut().filter(|_| !self.is_behind) else {
+            return self.is_behind;
+        };
+        tokio::select! {
+            () = news.notified() => true,
+            _ = reading => false,
+        }
+    }
+
+    async fn ping(&mut self) -> Result<(), Trouble> {
+        self.get::<IgnoredAny>("/").await.map(drop)
+    }
+
+    async fn disconnect(&mut self) {
+        self.events = None;
+        self.client.close();
+    }
+}
+
+pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
+    #[derive(Deserialize)]
+    struct Operation {
+        #[serde(default)]
+        err: String,
+    }
+    let action = match order.action {
+        Action::Kill => "stop",
+        Action::Pause => "freeze",
+        Action::Resume => "unfreeze",
+        action => action.word(),
+    };
+    let wish = json!({"action": action, "force": order.action == Action::Kill, "timeout": order.deadline().as_secs()});
+    let mut incus = Incus::new(site);
+    let begun =
+        incus.ask::<IgnoredAny>(Method::PUT, &state_path(&order.id), &wish.to_string()).await?;
+    let id =
+        begun.operation.rsplit('/').next().and_then(|id| id.split('?').next()).unwrap_or_default();
+    let Operation { err } =
+        incus.get(&format!("/1.0/operations/{}/wait", url_encoded(id, false))).await?;
+    if err.is_empty() { Ok(Taken::Done) } else { Err(Trouble::failed(err)) }
+}
+
+fn state_path(id: &str) -> String {
+    let (name, project) = id.split_once('@').unwrap_or((id, "default"));
+    format!(
+        "/1.0/instances/{}/state?project={}",
+        url_encoded(name, false),
+        url_encoded(project, false)
+    )
+}
+
+fn guest(instance: Instance) -> Guest {
+    let name = match instance.project.as_deref() {
+        None | Some("" | "default") => instance.name,
+        Some(project) => format!("{}@{project}", instance.name),
+    };
+    let kind = if instance.r#type.as_deref() == Some("virtual-machine") {
+        Kind::Vm
+    } else {
+        Kind::Container
+    };
+    let state = match instance.status_code {
+        102 => State::Stopped,
+        103 | 113 => State::Running,
+        106 => State::Starting,
+        107 | 108 => State::Stopping,
+        109 | 110 => State::Paused,
+        112 => State::Crashed,
+        _ => State::Unknown,
+    };
+    let config = instance.config.unwrap_or_default();
+    let starts = config.get("boot.autostart").is_some_and(|value| value == "true");
+    Guest {
+        since_ms: instance.last_used_at.as_deref().and_then(time_ms).filter(|_| !state.is_off()),
+        macs: config
+            .iter()
+            .filter(|(key, _)| key.ends_with(".hwaddr"))
+            .map(|(_, mac)| mac.clone())
+            .collect(),
+        image: config.get("image.description").cloned(),
+        manager: starts.then(|| Manager::new(ManagerKind::Autostart, "")),
+        machine: config.get("volatile.uuid").and_then(|uuid| machine_mark(uuid)),
+        is_transient: instance.ephemeral == Some(true),
+        ..Guest::new(Engine::Incus, &name, &name, kind, state, &instance.status)
+    }
+}
+
+/// Tells of each frame with data, and answers pings. What an event says does not matter: the list is read anew.
+async fn read_events(
+    mut socket: impl AsyncRead + AsyncWrite + Unpin,
+    news: &Notify,
+) -> io::Result<()> {
+    loop {
+        let (opcode, short) = (socket.read_u8().await? & 0x0f, socket.read_u8().await? & 0x7f);
+        let length = match short {
+            126 => socket.read_u16().await?.into(),
+            127 => socket.read_u64().await?,
+            short => short.into(),
+        };
+        match opcode {
+            CLOSE => return Ok(()),
+            PING if short < 126 => {
+                // A client masks its frames. A key of zeros leaves the bytes as they are.
+                let mut pong = vec![0x80 | PONG, 0x80 | short, 0, 0, 0, 0];
+                (&mut socket).take(length).read_to_end(&mut pong).await?;
+                socket.write_all(&pong).await?;
+            }
+            _ => {
+                tokio::io::copy(&mut (&mut socket).take(length), &mut tokio::io::sink()).await?;
+                news.notify_one();
+            }
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! The programs that run guests on this host: how they are found, listed, followed, and asked to start and stop.
+//!
+//! This room knows no node and no Data Center. The agent runs it with its own rights first. Where an engine refuses
+//! that user, the hands run the same code as root, if root has listed the engine. Every call is bounded in time and
+//! size, and no engine is started or kept awake only to be looked at.
+
+mod command;
+mod docker;
+mod driver;
+mod finding;
+mod http;
+mod incus;
+mod libvirt;
+mod lxc;
+mod machined;
+mod polled;
+mod processes;
+mod pve;
+mod qemu;
+mod systemd;
+mod watching;
+mod xdr;
+
+use peerage_model::guests::{Engine, Health, Order, Report, Taken};
+use tokio::sync::mpsc;
+
+use self::polled::Polled;
+use self::watching::Watch;
+
+pub use driver::Trouble;
+pub use finding::{Places, Site, find};
+pub use processes::{Neighbours, Usage, network_of, own_macs, running_by_groups, usage_of};
+pub use systemd::unit_exists;
+
+/// Reports the guests of an engine and how it answers, until nobody listens. It returns earlier only where this user may
+/// not ask the engine, with the reason.
+pub async fn watch(site: &Site, reports: &mpsc::Sender<Report>) -> Option<Trouble> {
+    let watching = async {
+        match site.source.engine {
+            Engine::Docker | Engine::Podman => {
+                Watch::run(site, docker::Docker::new(site), reports).await
+            }
+            Engine::Incus => Watch::run(site, incus::Incus::new(site), reports).await,
+            Engine::Libvirt => Watch::run(site, libvirt::Libvirt::new(site), reports).await,
+            Engine::Machined => Watch::run(site, machined::Machined::new(site), reports).await,
+            Engine::Lxc => Watch::run(site, Polled::new(lxc::Lxc::new(site)), reports).await,
+            Engine::Pve => Watch::run(site, Polled::new(pve::Pve::new(site)), reports).await,
+            Engine::Qemu => Watch::run(site, Polled::new(qemu::Qemu::default()), reports).await,
+            Engine::Other => unknown(),
+        }
+    };
+    tokio::select! {
+        denied = Box::pin(watching) => Some(denied),
+        () = reports.closed() => None,
+    }
+}
+
+/// Asks an engine to start or stop a guest. The caller bounds the time.
+///
+/// # Errors
+/// The engine's own error; or it cannot be asked.
+pub async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
+    // The id and the name become a part of a URL or of a command line.
+    let is_plain = |text: &String| {
+        text.starts_with(|c: char| c.is_alphanumeric() || c == '_') && !text.contains(['/', '\0'])
+    };
+    let is_named = site.source.engine != Engine::Libvirt;
+    if !is_plain(&order.id) || (is_named && !is_plain(&order.name)) {
+        return Err(Trouble::failed(format!("{:?} is no name of a guest", order.name)));
+    }
+    match site.source.engine {
+        Engine::Docker | Engine::Podman => docker::power(site, order).await,
+        Engine::Incus => incus::power(site, order).await,
+        Engine::Libvirt => libvirt::power(site, order).await,
+        Engine::Machined => machined::power(site, order).await,
+        Engine::Lxc => lxc::power(site, order).await,
+        Engine::Pve => pve::power(site, order).await,
+        Engine::Qemu | Engine::Other => Err(Trouble::failed("its guests are only shown")),
+    }
+}
+
+fn unknown() -> Trouble {
+    Trouble { health: Health::Denied, why: "this version does not know the engine".to_owned() }
+}

@@ -1,0 +1,220 @@
+//! libvirt. Any user may list on its read-only socket. No call here waits for a QEMU, so one that hangs hides no other.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use data_encoding::HEXLOWER;
+use peerage_model::guests::{
+    Action, Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, Order, State, Taken,
+    machine_mark,
+};
+
+use super::driver::{Driver, Trouble};
+use super::finding::Site;
+use super::processes;
+use super::xdr::{Rpc, Writer};
+
+/// The procedures, by their numbers in libvirt's remote_protocol.x.
+const OPEN: u32 = 1;
+const CLOSE: u32 = 2;
+const GET_XML: u32 = 14;
+const REBOOT: u32 = 27;
+const RESUME: u32 = 28;
+const SUSPEND: u32 = 34;
+const AUTH_LIST: u32 = 66;
+const AUTH_POLKIT: u32 = 70;
+const GET_VERSION: u32 = 157;
+const CREATE: u32 = 196;
+const GET_STATE: u32 = 212;
+const DESTROY: u32 = 234;
+const SHUTDOWN: u32 = 258;
+const LIST: u32 = 273;
+const REGISTER: u32 = 316;
+
+/// The flags of [`LIST`], and that of [`GET_XML`] for the definition as it is kept.
+const TRANSIENT: u32 = 1 << 3;
+const AUTOSTART: u32 = 1 << 10;
+const INACTIVE: u32 = 2;
+
+/// The way of authentication that asks polkit.
+const POLKIT: u32 = 2;
+
+/// The folder in which the driver for QEMU notes the process of each domain.
+const RUNNING: &str = "/run/libvirt/qemu";
+
+pub(super) struct Libvirt {
+    socket: PathBuf,
+    rpc: Option<Rpc>,
+    /// The MAC addresses and the first disk of each domain. A domain that starts or stops is another key.
+    devices: BTreeMap<Domain, (Vec<String>, Option<String>)>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Domain {
+    name: String,
+    uuid: Vec<u8>,
+    /// The number that it has while it runs.
+    number: u32,
+}
+
+impl Domain {
+    fn written(&self) -> Writer {
+        Writer::default().text(&self.name).fixed(&self.uuid).number(self.number)
+    }
+
+    fn id(&self) -> String {
+        let parts = [0..4, 4..6, 6..8, 8..10, 10..16];
+        parts.map(|part| HEXLOWER.encode(&self.uuid[part])).join("-")
+    }
+}
+
+impl Libvirt {
+    pub(super) fn new(site: &Site) -> Self {
+        Self { socket: site.place.clone(), rpc: None, devices: BTreeMap::new() }
+    }
+}
+
+fn connected(rpc: &mut Option<Rpc>) -> Result<&mut Rpc, Trouble> {
+    rpc.as_mut().ok_or_else(|| Trouble::new(Health::Absent, "it is not connected"))
+}
+
+impl Driver for Libvirt {
+    async fn connect(&mut self) -> Result<(), Trouble> {
+        self.devices.clear();
+        self.rpc = Some(open(&self.socket, true).await?);
+        Ok(())
+    }
+
+    async fn follow(&mut self) -> Result<(), Trouble> {
+        // The events of the life cycle, of all domains.
+        connected(&mut self.rpc)?
+            .call(REGISTER, Writer::default().number(0).number(0))
+            .await?
+            .map(drop)
+    }
+
+    async fn list(&mut self) -> Result<Vec<Guest>, Trouble> {
+        let rpc = connected(&mut self.rpc)?;
+        rpc.has_event = false;
+        let all = domains(rpc, 0).await?;
+        let (transient, autostart) =
+            (domains(rpc, TRANSIENT).await?, domains(rpc, AUTOSTART).await?);
+        self.devices.retain(|domain, _| all.binary_search(domain).is_ok());
+        let mut guests = Vec::new();
+        for domain in all {
+            // A domain may have been undefined since the list.
+            let Ok(mut told) = rpc.call(GET_STATE, domain.written().number(0)).await? else {
+                continue;
+            };
+            let (state, word) = state_of(told.number()?, told.number()?);
+            if !self.devices.contains_key(&domain)
+                && let Ok(mut told) = rpc.call(GET_XML, domain.written().number(INACTIVE)).await?
+            {
+                self.devices.insert(domain.clone(), devices(&told.text()?));
+            }
+            let (macs, image) = self.devices.get(&domain).cloned().unwrap_or_default();
+            let pid = fs::read_to_string(Path::new(RUNNING).join(format!("{}.pid", domain.name)));
+            let pid = pid.ok().and_then(|pid| pid.trim().parse().ok()).filter(|_| !state.is_off());
+            guests.push(Guest {
+                pid,
+                since_ms: pid.and_then(processes::started_ms),
+                macs,
+                image,
+                manager: autostart
+                    .binary_search(&domain)
+                    .is_ok()
+                    .then(|| Manager::new(ManagerKind::Autostart, "")),
+                machine: machine_mark(&domain.id()),
+                is_transient: transient.binary_search(&domain).is_ok(),
+                ..Guest::new(Engine::Libvirt, &domain.id(), &domain.name, Kind::Vm, state, word)
+            });
+        }
+        Ok(guests)
+    }
+
+    async fn changed(&mut self) -> bool {
+        let Some(rpc) = &mut self.rpc else { return false };
+        rpc.event().await
+    }
+
+    async fn ping(&mut self) -> Result<(), Trouble> {
+        connected(&mut self.rpc)?.call(GET_VERSION, Writer::default()).await?.map(drop)
+    }
+
+    async fn disconnect(&mut self) {
+        if let Some(mut rpc) = self.rpc.take() {
+            // libvirt logs an error about a client that just hangs up.
+            let _ = rpc.call(CLOSE, Writer::default()).await;
+        }
+    }
+}
+
+pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
+    let place = site.place.to_string_lossy();
+    let mut rpc = open(Path::new(place.strip_suffix("-ro").unwrap_or(&place)), false).await?;
+    let domain = domains(&mut rpc, 0).await?.into_iter().find(|domain| domain.id() == order.id);
+    let domain = domain
+        .ok_or_else(|| Trouble::failed(format!("there is no domain {}", order.id)))?
+        .written();
+    let (procedure, arguments, taken) = match order.action {
+        Action::Start => (CREATE, domain.number(0), Taken::Done),
+        Action::Stop => (SHUTDOWN, domain.number(0), Taken::Begun),
+        Action::Restart => (REBOOT, domain.number(0), Taken::Untold),
+        Action::Kill => (DESTROY, domain.number(0), Taken::Done),
+        Action::Pause => (SUSPEND, domain, Taken::Done),
+        Action::Resume => (RESUME, domain, Taken::Done),
+    };
+    let done = rpc.call(procedure, arguments).await?;
+    let _ = rpc.call(CLOSE, Writer::default()).await;
+    done.map(|_| taken)
+}
+
+/// Connects with the hypervisor that libvirt takes by default.
+async fn open(socket: &Path, only_reads: bool) -> Result<Rpc, Trouble> {
+    let mut rpc = Rpc::at(socket).await?;
+    let mut ways = rpc.call(AUTH_LIST, Writer::default()).await??;
+    if ways.number()? > 0 && ways.number()? == POLKIT {
+        rpc.call(AUTH_POLKIT, Writer::default()).await??;
+    }
+    rpc.call(OPEN, Writer::default().number(1).text("").number(only_reads.into())).await??;
+    Ok(rpc)
+}
+
+/// The domains that have these flags, in order.
+async fn domains(rpc: &mut Rpc, flags: u32) -> Result<Vec<Domain>, Trouble> {
+    let mut told = rpc.call(LIST, Writer::default().number(1).number(flags)).await??;
+    let count = (told.number()? as usize).min(GUESTS_MAX + 1);
+    let domain =
+        |_| Ok(Domain { name: told.text()?, uuid: told.fixed(16)?.into(), number: told.number()? });
+    let mut all = (0..count).map(domain).collect::<Result<Vec<_>, Trouble>>()?;
+    all.sort();
+    Ok(all)
+}
+
+/// The MAC addresses and the first disk. libvirt writes each element on a line of its own, in one form.
+fn devices(xml: &str) -> (Vec<String>, Option<String>) {
+    let value = |line: &str, start: &str| {
+        Some(line.trim().strip_prefix(start)?.split('\'').next()?.to_owned())
+    };
+    let mut disks = xml.lines().skip_while(|line| !line.contains("<disk "));
+    let disk = disks
+        .find_map(|line| value(line, "<source file='").or_else(|| value(line, "<source dev='")));
+    (xml.lines().filter_map(|line| value(line, "<mac address='")).collect(), disk)
+}
+
+/// The state for `virDomainState` and its reason, with the word of virsh.
+fn state_of(state: u32, reason: u32) -> (State, &'static str) {
+    match (state, reason) {
+        (1, _) => (State::Running, "running"),
+        (2, _) => (State::Running, "idle"),
+        (3, 11) => (State::Starting, "paused (starting up)"),
+        (3, _) => (State::Paused, "paused"),
+        (4, _) => (State::Stopping, "in shutdown"),
+        (5, 3) => (State::Crashed, "shut off (crashed)"),
+        (5, _) => (State::Stopped, "shut off"),
+        (6, _) => (State::Crashed, "crashed"),
+        (7, _) => (State::Paused, "pmsuspended"),
+        _ => (State::Unknown, "no state"),
+    }
+}

@@ -1,0 +1,91 @@
+//! LXC. It has no daemon: a container is a folder, and one that runs has a socket for commands and a control group.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use peerage_model::guests::{
+    Action, Engine, Guest, Kind, Manager, ManagerKind, Order, State, Taken,
+};
+
+use super::driver::Trouble;
+use super::finding::{SOCKETS, Site, entries};
+use super::polled::Look;
+use super::{command, processes};
+
+pub(super) struct Lxc {
+    folder: PathBuf,
+    /// Proxmox VE keeps its containers here under their numbers, and tells them itself.
+    is_of_pve: bool,
+}
+
+impl Lxc {
+    pub(super) fn new(site: &Site) -> Self {
+        Self { folder: site.place.clone(), is_of_pve: Site::usual(Engine::Pve.into()).is_some() }
+    }
+}
+
+impl Look for Lxc {
+    fn look(&mut self) -> Result<Vec<Guest>, Trouble> {
+        fs::read_dir(&self.folder).map_err(|error| Trouble::at(&self.folder, &error))?;
+        let mut folders = entries(&self.folder);
+        // The folder of a container is usually closed to other users.
+        folders.retain(|folder| {
+            folder.is_dir() && !matches!(folder.join("config").try_exists(), Ok(false))
+        });
+        let sockets =
+            if folders.is_empty() { Vec::new() } else { fs::read(SOCKETS).unwrap_or_default() };
+        let sockets = String::from_utf8_lossy(&sockets);
+        let running =
+            sockets.lines().filter_map(|line| line.split_once(" @")?.1.strip_suffix("/command"));
+        let running: Vec<&Path> = running.map(Path::new).collect();
+        let guest = |folder: &PathBuf| {
+            let name = folder.file_name()?.to_str()?;
+            let is_own = !self.is_of_pve || name.parse::<u32>().is_err();
+            is_own.then(|| container(folder, name, running.contains(&folder.as_path())))
+        };
+        Ok(folders.iter().filter_map(guest).collect())
+    }
+}
+
+fn container(folder: &Path, name: &str, runs: bool) -> Guest {
+    let group = processes::group_folder(&format!("/lxc.payload.{name}"));
+    let (state, word) = match runs {
+        false => (State::Stopped, "STOPPED"),
+        true if processes::is_frozen(&group) => (State::Paused, "FROZEN"),
+        true => (State::Running, "RUNNING"),
+    };
+    let config = fs::read_to_string(folder.join("config")).unwrap_or_default();
+    let pairs = || {
+        config
+            .lines()
+            .filter_map(|line| line.split_once('='))
+            .map(|(key, value)| (key.trim(), value.trim()))
+    };
+    let starts = pairs().any(|pair| pair == ("lxc.start.auto", "1"));
+    let pid = runs.then(|| processes::first_in(&group)).flatten();
+    Guest {
+        pid,
+        since_ms: pid.and_then(processes::started_ms),
+        macs: pairs()
+            .filter(|(key, _)| key.ends_with(".hwaddr"))
+            .map(|(_, mac)| mac.to_owned())
+            .collect(),
+        manager: starts.then(|| Manager::new(ManagerKind::Autostart, "")),
+        is_transient: pairs().any(|pair| pair == ("lxc.ephemeral", "1")),
+        ..Guest::new(Engine::Lxc, name, name, Kind::Container, state, word)
+    }
+}
+
+pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
+    // Without --nokill, lxc-stop kills after a minute.
+    let (words, taken): (&[&str], _) = match order.action {
+        Action::Start => (&["lxc-start"], Taken::Done),
+        Action::Stop => (&["lxc-stop", "--nokill", "--nowait"], Taken::Begun),
+        Action::Restart => (&["lxc-stop", "--reboot", "--nowait"], Taken::Begun),
+        Action::Kill => (&["lxc-stop", "--kill"], Taken::Done),
+        Action::Pause => (&["lxc-freeze"], Taken::Done),
+        Action::Resume => (&["lxc-unfreeze"], Taken::Done),
+    };
+    let which = ["--lxcpath", &site.place.to_string_lossy(), "--name", &order.name];
+    command::run(None, &[words, &which].concat()).await.map(|_| taken)
+}

@@ -1,0 +1,222 @@
+//! systemd-machined, over D-Bus (org.freedesktop.machine1(5)). It ends when it is idle; its signals reach a subscriber of
+//! the bus all the same.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use data_encoding::HEXLOWER;
+use futures_util::{FutureExt as _, StreamExt as _};
+use peerage_model::guests::{
+    Action, Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, Order, State, Taken,
+    machine_mark,
+};
+use tokio::time::{sleep, timeout};
+use zbus::{MessageStream, OwnedObjectPath, OwnedVariant};
+
+use super::driver::{Driver, Trouble};
+use super::finding::{Site, sign};
+use super::systemd::{Bus, SYSTEMD, trouble};
+
+const MACHINED: &str = "org.freedesktop.machine1";
+const MANAGER: (&str, &str) = (MACHINED, "/org/freedesktop/machine1");
+const SIGNALS: &str =
+    "type='signal',sender='org.freedesktop.machine1',interface='org.freedesktop.machine1.Manager'";
+
+/// The folder of the images. No signal tells of a new one.
+const IMAGES: &str = "/var/lib/machines";
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// How often it is looked whether systemd has started a machine.
+const JOB_EVERY: Duration = Duration::from_millis(100);
+
+/// The signals at which systemd in a container reboots and powers off (systemd(1)): SIGINT and SIGRTMIN+4.
+const REBOOT: i32 = 2;
+const POWER_OFF: i32 = 38;
+const KILL: i32 = 9;
+
+pub(super) struct Machined {
+    socket: PathBuf,
+    bus: Option<Bus>,
+    signals: Option<MessageStream>,
+    images: Option<SystemTime>,
+    has_machines: bool,
+}
+
+impl Machined {
+    pub(super) fn new(site: &Site) -> Self {
+        Self {
+            socket: site.place.clone(),
+            bus: None,
+            signals: None,
+            images: None,
+            has_machines: false,
+        }
+    }
+
+    fn bus(&self) -> Result<&Bus, Trouble> {
+        self.bus.as_ref().ok_or_else(|| Trouble::new(Health::Absent, "the bus is not connected"))
+    }
+}
+
+impl Driver for Machined {
+    async fn connect(&mut self) -> Result<(), Trouble> {
+        self.bus = Some(Bus::at(&self.socket).await?);
+        Ok(())
+    }
+
+    async fn follow(&mut self) -> Result<(), Trouble> {
+        self.signals = Some(
+            MessageStream::for_match_rule(SIGNALS, &self.bus()?.0, None).await.map_err(trouble)?,
+        );
+        Ok(())
+    }
+
+    async fn list(&mut self) -> Result<Vec<Guest>, Trouble> {
+        self.images = sign(IMAGES.into()).1;
+        let Self { bus: Some(bus), signals: Some(signals), .. } = self else {
+            return Ok(Vec::new());
+        };
+        while signals.next().now_or_never().flatten().is_some() {}
+        let guests = guests(bus).await?;
+        self.has_machines = guests.iter().any(|guest| !guest.state.is_off());
+        Ok(guests)
+    }
+
+    async fn changed(&mut self) -> bool {
+        let Some(signals) = &mut self.signals else { return false };
+        loop {
+            match timeout(LOOK_EVERY, signals.next()).await {
+                Ok(signal) => return matches!(signal, Some(Ok(_))),
+                Err(_) if sign(IMAGES.into()).1 != self.images => return true,
+                Err(_) => {}
+            }
+        }
+    }
+
+    async fn ping(&mut self) -> Result<(), Trouble> {
+        if self.has_machines {
+            self.bus()?.call(MANAGER, "org.freedesktop.DBus.Peer.Ping", &()).await?;
+        }
+        Ok(())
+    }
+
+    async fn disconnect(&mut self) {
+        (self.signals, self.bus) = (None, None);
+    }
+}
+
+/// The machines that run, and the images that do not.
+async fn guests(bus: &Bus) -> Result<Vec<Guest>, Trouble> {
+    let answer = bus.call(MANAGER, "org.freedesktop.machine1.Manager.ListMachines", &()).await?;
+    let machines: Vec<(String, String, String, OwnedObjectPath)> =
+        answer.body().deserialize().map_err(trouble)?;
+    let answer = bus.call(MANAGER, "org.freedesktop.machine1.Manager.ListImages", &()).await?;
+    let images: Vec<(String, String, bool, u64, u64, u64, OwnedObjectPath)> =
+        answer.body().deserialize().map_err(trouble)?;
+    let images: Vec<&str> =
+        images.iter().map(|image| &*image.0).filter(|name| !name.starts_with('.')).collect();
+    let mut guests = Vec::new();
+    // libvirt tells its own guests.
+    let own = machines
+        .iter()
+        .filter(|(_, class, service, _)| class != "host" && service != "libvirt-qemu");
+    for (name, class, _, object) in own.take(GUESTS_MAX) {
+        let all = ("org.freedesktop.machine1.Machine",);
+        // A machine may have ended since the list.
+        let Ok(answer) = bus
+            .call((MACHINED, object.as_str()), "org.freedesktop.DBus.Properties.GetAll", &all)
+            .await
+        else {
+            continue;
+        };
+        let kind = if class == "vm" { Kind::Vm } else { Kind::Container };
+        let guest = machine(name, kind, answer.body().deserialize().map_err(trouble)?);
+        guests.push(Guest { is_transient: !images.contains(&name.as_str()), ..guest });
+    }
+    let stopped =
+        images.iter().filter(|image| !machines.iter().any(|machine| machine.0 == **image));
+    let stopped = stopped.map(|name| {
+        Guest::new(Engine::Machined, name, name, Kind::Container, State::Stopped, "image")
+    });
+    guests.extend(stopped);
+    Ok(guests)
+}
+
+fn machine(name: &str, kind: Kind, mut properties: BTreeMap<String, OwnedVariant>) -> Guest {
+    fn take<T: TryFrom<OwnedVariant>>(
+        properties: &mut BTreeMap<String, OwnedVariant>,
+        name: &str,
+    ) -> Option<T> {
+        properties.remove(name)?.try_into().ok()
+    }
+    let word: String = take(&mut properties, "State").unwrap_or_default();
+    let state = match word.as_str() {
+        "opening" => State::Starting,
+        "running" => State::Running,
+        "closing" => State::Stopping,
+        _ => State::Unknown,
+    };
+    let unit = take::<String>(&mut properties, "Unit").filter(|unit| unit.ends_with(".service"));
+    Guest {
+        since_ms: take::<u64>(&mut properties, "Timestamp").map(|micros| micros / 1000),
+        pid: take(&mut properties, "Leader"),
+        image: take::<String>(&mut properties, "RootDirectory").filter(|root| !root.is_empty()),
+        manager: unit.map(|unit| Manager::new(ManagerKind::Systemd, &unit)),
+        machine: take::<Vec<u8>>(&mut properties, "Id")
+            .and_then(|id| machine_mark(&HEXLOWER.encode(&id))),
+        ..Guest::new(Engine::Machined, name, name, kind, state, &word)
+    }
+}
+
+pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
+    let bus = Bus::at(&site.place).await?;
+    let signal = match order.action {
+        Action::Start => return start(&bus, &order.name).await,
+        Action::Stop => POWER_OFF,
+        Action::Restart => REBOOT,
+        Action::Kill => KILL,
+        Action::Pause | Action::Resume => {
+            return Err(Trouble::failed("machined cannot pause a guest"));
+        }
+    };
+    let guests = guests(&bus).await?;
+    // The leader of a VM is its hypervisor, which would die of the signal. And `.host` is no guest.
+    match guests.iter().find(|guest| guest.name == order.name).map(|guest| guest.kind) {
+        None => return Err(Trouble::failed(format!("there is no machine {}", order.name))),
+        Some(Kind::Vm) if signal != KILL => {
+            return Err(Trouble::failed("machined cannot ask a VM to shut down"));
+        }
+        Some(_) => {}
+    }
+    bus.call(
+        MANAGER,
+        "org.freedesktop.machine1.Manager.KillMachine",
+        &(&order.name, "leader", signal),
+    )
+    .await?;
+    Ok(Taken::Begun)
+}
+
+/// As `machinectl start`.
+async fn start(bus: &Bus, name: &str) -> Result<Taken, Trouble> {
+    let unit = format!("systemd-nspawn@{name}.service");
+    let manager = (SYSTEMD, "/org/freedesktop/systemd1");
+    let answer =
+        bus.call(manager, "org.freedesktop.systemd1.Manager.StartUnit", &(&unit, "fail")).await?;
+    let job: OwnedObjectPath = answer.body().deserialize().map_err(trouble)?;
+    let state = ("org.freedesktop.systemd1.Job", "State");
+    while bus
+        .call((SYSTEMD, job.as_str()), "org.freedesktop.DBus.Properties.Get", &state)
+        .await
+        .is_ok()
+    {
+        sleep(JOB_EVERY).await;
+    }
+    match bus.state_of(&unit).await?.as_str() {
+        "active" => Ok(Taken::Done),
+        state => {
+            Err(Trouble::failed(format!("{unit} is {state}: `journalctl -u {unit}` tells why")))
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! What any user can read of a guest in `/proc` and in its control group (proc(5), cgroups(7)). So one reader tells the
+//! load of the guests of all engines, and no engine is asked for it. All functions may block.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::{IpAddr, Ipv6Addr};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use peerage_model::guests::{Engine, Kind, Network, Source, mac};
+
+use super::finding::entries;
+
+/// The unit of the times in `/proc`: a hundredth of a second (USER_HZ).
+const TICK: Duration = Duration::from_millis(10);
+
+/// What the name of the control group of a container begins with.
+const GROUPS: [&str; 5] = ["docker-", "libpod-", "lxc.payload", "machine-", "systemd-nspawn@"];
+
+/// How deep the control groups in a container are read, and how many of its processes.
+const DEPTH_MAX: usize = 3;
+const PROCESSES_MAX: usize = 256;
+
+/// What the names of the interfaces begin with that a host has for its guests.
+const FOR_GUESTS: [&str; 12] =
+    ["veth", "vnet", "tap", "ve-", "vb-", "docker", "br-", "virbr", "podman", "cni", "fw", "cali"];
+
+/// What a guest has used of its host.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Its processor time since its start.
+    pub cpu: Option<Duration>,
+    /// Its memory now, in KiB.
+    pub memory_kib: Option<u64>,
+}
+
+/// The usage of a VM by its process, and that of a container by the control group of its first process.
+pub fn usage_of(pid: u32, kind: Kind) -> Usage {
+    let Some(group) =
+        group(pid).filter(|_| kind == Kind::Container).and_then(|path| own_group(&path))
+    else {
+        let ticks = stat(pid, 14).zip(stat(pid, 15)).map(|(user, system)| user + system);
+        return Usage {
+            cpu: ticks.map(|ticks| TICK.mul_f64(ticks as f64)),
+            memory_kib: resident_kib(pid),
+        };
+    };
+    let read = |file: &str| fs::read_to_string(group.join(file)).ok();
+    // As `docker stats` counts: without the files that the kernel could drop at once.
+    let counted =
+        read("memory.current").and_then(|text| text.trim().parse::<u64>().ok()).map(|bytes| {
+            let cached = read("memory.stat").and_then(|text| number(&text, "inactive_file "));
+            bytes.saturating_sub(cached.unwrap_or(0)) / 1024
+        });
+    Usage {
+        cpu: read("cpu.stat")
+            .and_then(|text| number(&text, "usage_usec "))
+            .map(Duration::from_micros),
+        memory_kib: counted
+            .or_else(|| Some(all_in(&group, DEPTH_MAX).into_iter().filter_map(resident_kib).sum())),
+    }
+}
+
+/// The addresses in the network namespace of a process. A container that shares the host's network has none of its own.
+pub fn network_of(pid: u32) -> Network {
+    let read = |process: &str| {
+        let file = |name: &str| {
+            fs::read_to_string(format!("/proc/{process}/net/{name}")).unwrap_or_default()
+        };
+        let (routes, ipv6) = (file("fib_trie"), file("if_inet6"));
+        let routes: Vec<&str> = routes.lines().map(str::trim).collect();
+        let local = routes.windows(2).filter(|pair| pair[1] == "/32 host LOCAL");
+        let ipv4 = local.filter_map(|pair| pair[0].strip_prefix("|-- ")?.parse().ok());
+        let ipv6 = ipv6.lines().filter_map(|line| u128::from_str_radix(line.get(..32)?, 16).ok());
+        let all = ipv4.chain(ipv6.map(|bits| Ipv6Addr::from(bits).into()));
+        all.filter(|address: &IpAddr| !address.is_loopback()).collect::<Vec<IpAddr>>()
+    };
+    let (its, hosts) = (read(&pid.to_string()), read("self"));
+    let mut network = Network::default();
+    for address in its.into_iter().filter(|address| !hosts.contains(address)) {
+        match address {
+            IpAddr::V6(address) if address.is_unicast_link_local() => {
+                network.macs.extend(mac_in(address))
+            }
+            address => network.addresses.push(address),
+        }
+    }
+    network
+}
+
+/// The IPv4 addresses that the host has talked with, by their MAC addresses. They tell the addresses of VMs.
+#[derive(Debug, Default)]
+pub struct Neighbours(BTreeMap<String, Vec<IpAddr>>);
+
+impl Neighbours {
+    /// Reads the host's ARP table.
+    pub fn read() -> Self {
+        let mut all = Self::default();
+        for line in fs::read_to_string("/proc/net/arp").unwrap_or_default().lines() {
+            if let [address, _, _, hardware, ..] = line.split_whitespace().collect::<Vec<_>>()[..]
+                && let (Ok(address), Some(mac)) = (address.parse(), mac(hardware))
+            {
+                all.0.entry(mac).or_default().push(address);
+            }
+        }
+        all
+    }
+
+    /// The addresses behind these MAC addresses.
+    pub fn behind(&self, macs: &[String]) -> Vec<IpAddr> {
+        macs.iter().filter_map(|mac| self.0.get(mac)).flatten().copied().collect()
+    }
+}
+
+/// The MAC addresses of the host, without those that come and go with its guests.
+pub fn own_macs() -> Vec<String> {
+    let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let own = all.filter(|it| !FOR_GUESTS.iter().any(|start| it.interface_name.starts_with(start)));
+    let mut macs: Vec<String> =
+        own.filter_map(|it| mac(&it.address?.as_link_addr()?.to_string())).collect();
+    macs.sort();
+    macs.dedup();
+    macs
+}
+
+/// How many containers of an engine run, by their control groups; `None` where these do not tell.
+pub fn running_by_groups(source: Source) -> Option<u32> {
+    let count = |folder: &str, start: &str, end: &str| {
+        let is_id = |id: &str| id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_container = |path: &PathBuf| {
+            let name = path.file_name().and_then(|name| name.to_str());
+            name.and_then(|name| name.strip_prefix(start)?.strip_suffix(end)).is_some_and(is_id)
+        };
+        entries(&group_folder(folder)).into_iter().filter(is_container).count() as u32
+    };
+    match (source.engine, source.user) {
+        (Engine::Docker, _) => {
+            Some(count("/system.slice", "docker-", ".scope") + count("/docker", "", ""))
+        }
+        (Engine::Podman, None) => Some(count("/machine.slice", "libpod-", ".scope")),
+        (Engine::Podman, Some(user)) => Some(count(
+            &format!("/user.slice/user-{user}.slice/user@{user}.service/user.slice"),
+            "libpod-",
+            ".scope",
+        )),
+        _ => None,
+    }
+}
+
+pub(super) fn exists(pid: u32) -> bool {
+    pid != 0 && Path::new(&format!("/proc/{pid}")).exists()
+}
+
+pub(super) fn parent(pid: u32) -> Option<u32> {
+    stat(pid, 4)?.try_into().ok()
+}
+
+/// When a process started, in milliseconds since 1970.
+pub(super) fn started_ms(pid: u32) -> Option<u64> {
+    // The kernel computes the time of the boot anew when the clock is set, and each start would move with it.
+    static BOOT_S: OnceLock<Option<u64>> = OnceLock::new();
+    let boot_s =
+        (*BOOT_S.get_or_init(|| number(&fs::read_to_string("/proc/stat").ok()?, "btime ")))?;
+    Some(boot_s * 1000 + stat(pid, 22)? * TICK.as_millis() as u64)
+}
+
+/// Whether a signal has stopped a process.
+pub(super) fn is_stopped(pid: u32) -> bool {
+    status(pid).contains("\nState:\tT")
+}
+
+/// Whether a process has a namespace of process ids below that of the host.
+pub(super) fn is_in_container(pid: u32) -> bool {
+    status(pid)
+        .lines()
+        .any(|line| line.starts_with("NSpid:") && line.split_whitespace().count() > 2)
+}
+
+/// The path of a process in the unified hierarchy of control groups.
+pub(super) fn group(pid: u32) -> Option<String> {
+    let all = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    all.lines().find_map(|line| line.strip_prefix("0::")).map(str::to_owned)
+}
+
+/// The folder of the control group with this path.
+pub(super) fn group_folder(path: &str) -> PathBuf {
+    static ROOT: OnceLock<&str> = OnceLock::new();
+    let hybrid = "/sys/fs/cgroup/unified";
+    let root =
+        ROOT.get_or_init(|| if Path::new(hybrid).exists() { hybrid } else { "/sys/fs/cgroup" });
+    format!("{root}{path}").into()
+}
+
+pub(super) fn is_frozen(group: &Path) -> bool {
+    fs::read_to_string(group.join("cgroup.events")).is_ok_and(|events| events.contains("frozen 1"))
+}
+
+/// The first process of the container in this control group. systemd moves itself into `init.scope`.
+pub(super) fn first_in(group: &Path) -> Option<u32> {
+    let oldest = |folder: &str| {
+        let all = all_in(&group.join(folder), 0).into_iter().take(16);
+        all.min_by_key(|pid| (stat(*pid, 22).unwrap_or(u64::MAX), *pid))
+    };
+    ["init.scope", "ns/init.scope", "", "ns"].into_iter().find_map(oldest)
+}
+
+/// The control group of a whole container, of the path of one of its processes.
+fn own_group(path: &str) -> Option<PathBuf> {
+    let parts: Vec<&str> = path.split('/').collect();
+    let is_its = |pair: &[&str]| {
+        GROUPS.iter().any(|start| pair[1].starts_with(start))
+            || ["docker", "lxc"].contains(&pair[0])
+    };
+    let at = parts.windows(2).position(is_its)?;
+    Some(group_folder(&parts[..at + 2].join("/")))
+}
+
+fn all_in(group: &Path, depth: usize) -> Vec<u32> {
+    let own = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
+    let own = own.lines().filter_map(|line| line.parse().ok());
+    let below =
+        (depth > 0).then(|| fs::read_dir(group).ok()).flatten().into_iter().flatten().flatten();
+    let below = below.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    own.chain(below.flat_map(|entry| all_in(&entry.path(), depth - 1)))
+        .take(PROCESSES_MAX)
+        .collect()
+}
+
+/// A field of `/proc/PID/stat`, by its number in proc_pid_stat(5). The name of the process may have spaces.
+fn stat(pid: u32, field: usize) -> Option<u64> {
+    let line = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    line.rsplit_once(") ")?.1.split(' ').nth(field - 3)?.parse().ok()
+}
+
+fn status(pid: u32) -> String {
+    fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default()
+}
+
+fn resident_kib(pid: u32) -> Option<u64> {
+    number(&status(pid), "VmRSS:")
+}
+
+/// The number in the line that begins so.
+fn number(text: &str, start: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(start))?.split_whitespace().next()?.parse().ok()
+}
+
+/// The MAC address of which a link-local address was made (RFC 4291, appendix A).
+fn mac_in(address: Ipv6Addr) -> Option<String> {
+    let [.., a, b, c, 0xff, 0xfe, d, e, f] = address.octets() else { return None };
+    Some([a ^ 2, b, c, d, e, f].map(|byte| format!("{byte:02x}")).join(":"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_group_of_a_container_is_found_however_deep_its_process_is() {
+        for (path, own) in [
+            ("/system.slice/docker-ab.scope", Some("/system.slice/docker-ab.scope")),
+            (
+                "/machine.slice/systemd-nspawn@m.service/payload/init.scope",
+                Some("/machine.slice/systemd-nspawn@m.service"),
+            ),
+            ("/lxc.payload.c/system.slice/docker-ab.scope", Some("/lxc.payload.c")),
+            ("/lxc/101/ns/init.scope", Some("/lxc/101")),
+            ("/system.slice/libvirtd.service", None),
+        ] {
+            assert_eq!(own_group(path), own.map(group_folder), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_process_tells_its_usage_and_has_no_network_of_its_own() {
+        let usage = usage_of(std::process::id(), Kind::Vm);
+        assert!(usage.cpu.is_some() && usage.memory_kib > Some(1000), "{usage:?}");
+        assert_eq!(network_of(std::process::id()), Network::default());
+        assert_eq!(
+            mac_in("fe80::5054:ff:fe12:3456".parse().unwrap()).unwrap(),
+            "52:54:00:12:34:56"
+        );
+    }
+}

@@ -1,0 +1,179 @@
+//! Proxmox VE, by the files of its cluster file system. They tell the guests of its whole cluster, of which only those
+//! of this host are listed.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use peerage_model::guests::{
+    Action, Engine, GUESTS_MAX, Guest, Kind, Manager, ManagerKind, Order, State, Taken, mac,
+    machine_mark,
+};
+use serde::Deserialize;
+use tokio::task::spawn_blocking;
+
+use super::driver::Trouble;
+use super::finding::Site;
+use super::polled::Look;
+use super::{command, processes};
+
+pub(super) struct Pve {
+    folder: PathBuf,
+    /// The configuration of each guest, as of the version that the list gave it.
+    configs: BTreeMap<String, (u64, String)>,
+}
+
+/// The file `.vmlist`.
+#[derive(Deserialize)]
+struct List {
+    #[serde(default)]
+    ids: BTreeMap<String, Entry>,
+}
+
+#[derive(Deserialize)]
+struct Entry {
+    node: String,
+    r#type: String,
+    #[serde(default)]
+    version: u64,
+}
+
+impl Pve {
+    pub(super) fn new(site: &Site) -> Self {
+        Self { folder: site.place.clone(), configs: BTreeMap::new() }
+    }
+
+    fn read(&self, file: &str) -> Result<String, Trouble> {
+        let path = self.folder.join(file);
+        let bytes = fs::read(&path).map_err(|error| Trouble::at(&path, &error))?;
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    }
+
+    /// The guests of this host, by their ids.
+    fn own(&self) -> Result<BTreeMap<String, Entry>, Trouble> {
+        let List { mut ids } = serde_json::from_str(&self.read(".vmlist")?)
+            .map_err(|error| Trouble::failed(format!(".vmlist makes no sense: {error}")))?;
+        let link = self.folder.join("local");
+        let local = fs::read_link(&link).map_err(|error| Trouble::at(&link, &error))?;
+        ids.retain(|id, entry| local.ends_with(&entry.node) && id.parse::<u32>().is_ok());
+        Ok(ids)
+    }
+}
+
+impl Look for Pve {
+    fn look(&mut self) -> Result<Vec<Guest>, Trouble> {
+        let own = self.own()?;
+        let (rrd, ha) = (self.read(".rrd")?, self.read("ha/resources.cfg").unwrap_or_default());
+        let words: BTreeMap<&str, &str> = rrd.lines().filter_map(status).collect();
+        self.configs
+            .retain(|id, (version, _)| own.get(id).is_some_and(|entry| entry.version == *version));
+        let mut guests = Vec::new();
+        for (id, entry) in own.into_iter().take(GUESTS_MAX + 1) {
+            let (kind, folder) = if entry.r#type == "lxc" {
+                (Kind::Container, "lxc")
+            } else {
+                (Kind::Vm, "qemu-server")
+            };
+            if !self.configs.contains_key(&id) {
+                let Ok(config) = self.read(&format!("local/{folder}/{id}.conf")) else { continue };
+                self.configs.insert(id.clone(), (entry.version, config));
+            }
+            let is_ha =
+                ha.lines().any(|line| line.split_once(':').is_some_and(|(_, it)| it.trim() == id));
+            guests.extend(guest(
+                &id,
+                kind,
+                words.get(&*id).unwrap_or(&"unknown"),
+                &self.configs[&id].1,
+                is_ha,
+            ));
+        }
+        Ok(guests)
+    }
+}
+
+/// The id and the state in a line of `.rrd`, such as `pve2.3-vm/100:UPTIME:NAME:STATUS:…`.
+fn status(line: &str) -> Option<(&str, &str)> {
+    let mut fields =
+        line.split_once('/').filter(|(series, _)| series.contains("-vm"))?.1.split(':');
+    Some((fields.next()?, fields.nth(2)?))
+}
+
+/// `None` for a template.
+fn guest(id: &str, kind: Kind, word: &str, config: &str, is_ha: bool) -> Option<Guest> {
+    // Snapshots follow in sections of their own.
+    let pairs = || {
+        config
+            .lines()
+            .take_while(|line| !line.starts_with('['))
+            .filter_map(|line| line.split_once(": "))
+    };
+    let value = |key: &str| pairs().find(|pair| pair.0 == key).map(|pair| pair.1.trim());
+    let options = |text: &str| text.split([',', '=']).map(str::to_owned).collect::<Vec<_>>();
+    if value("template") == Some("1") {
+        return None;
+    }
+    let state = match word {
+        "running" => State::Running,
+        "stopped" => State::Stopped,
+        "paused" | "suspended" | "prelaunch" => State::Paused,
+        "shutdown" => State::Stopping,
+        "internal-error" | "io-error" | "guest-panicked" => State::Crashed,
+        _ => State::Unknown,
+    };
+    let pid = match kind {
+        _ if state == State::Stopped => None,
+        Kind::Vm => fs::read_to_string(Path::new("/run/qemu-server").join(format!("{id}.pid")))
+            .ok()
+            .and_then(|pid| pid.trim().parse().ok()),
+        Kind::Container => processes::first_in(&processes::group_folder(&format!("/lxc/{id}"))),
+    };
+    let manager = match value("onboot") {
+        _ if is_ha => Some(Manager::new(ManagerKind::Ha, "")),
+        Some("1") => Some(Manager::new(ManagerKind::Autostart, "")),
+        _ => None,
+    };
+    let networks =
+        pairs().filter(|(key, _)| key.starts_with("net")).flat_map(|(_, value)| options(value));
+    let tags =
+        value("tags").unwrap_or_default().split([';', ',', ' ']).filter(|tag| !tag.is_empty());
+    Some(Guest {
+        pid,
+        since_ms: pid.and_then(processes::started_ms),
+        macs: networks.filter_map(|option| mac(&option)).collect(),
+        manager,
+        tags: tags.map(str::to_owned).collect(),
+        machine: options(value("smbios1").unwrap_or_default())
+            .iter()
+            .find_map(|it| machine_mark(it)),
+        ..Guest::new(
+            Engine::Pve,
+            id,
+            value("name").or(value("hostname")).unwrap_or(id),
+            kind,
+            state,
+            word,
+        )
+    })
+}
+
+pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
+    let pve = Pve::new(site);
+    let own = spawn_blocking(move || pve.own()).await.map_err(Trouble::failed)??;
+    let entry = own
+        .get(&order.id)
+        .ok_or_else(|| Trouble::failed(format!("this host has no guest {}", order.id)))?;
+    let (id, seconds) = (order.id.as_str(), order.deadline().as_secs().to_string());
+    let words: &[&str] = match order.action {
+        Action::Start => &["start", id],
+        Action::Stop => &["shutdown", id, "--timeout", &seconds],
+        Action::Restart => &["reboot", id, "--timeout", &seconds],
+        Action::Kill => &["stop", id],
+        Action::Pause => &["suspend", id],
+        Action::Resume => &["resume", id],
+    };
+    command::run(None, &[&[if entry.r#type == "lxc" { "pct" } else { "qm" }], words].concat())
+        .await?;
+    // `.rrd` is ten seconds late, and for a guest of the HA manager the command only notes a wish.
+    Ok(if order.action == Action::Restart { Taken::Done } else { Taken::Begun })
+}

@@ -1,0 +1,149 @@
+//! The remote procedure calls of libvirt: packets of XDR (RFC 4506) on a unix socket.
+//!
+//! A packet is a length, then program, version, procedure, type, serial and status, then the arguments or the result.
+
+use std::path::Path;
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use peerage_model::guests::Health;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+
+use super::driver::Trouble;
+
+const PROGRAM: u32 = 0x2000_8086;
+const HEADER_BYTES: usize = 28;
+
+/// How long a packet may be, in bytes.
+const PACKET_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// The types of packets that libvirt sends.
+const REPLY: u32 = 1;
+const MESSAGE: u32 = 2;
+
+/// The numbers of libvirt's errors that say that this user may not (virterror.h).
+const DENIED: [u32; 5] = [29, 45, 79, 88, 94];
+
+/// The arguments of a call.
+#[derive(Default)]
+pub(super) struct Writer(Vec<u8>);
+
+impl Writer {
+    pub(super) fn number(mut self, number: u32) -> Self {
+        self.0.extend(number.to_be_bytes());
+        self
+    }
+
+    pub(super) fn fixed(mut self, bytes: &[u8]) -> Self {
+        self.0.extend(bytes);
+        self.0.resize(self.0.len().next_multiple_of(4), 0);
+        self
+    }
+
+    pub(super) fn text(self, text: &str) -> Self {
+        self.number(text.len() as u32).fixed(text.as_bytes())
+    }
+}
+
+/// The result of a call.
+pub(super) struct Reader(Bytes);
+
+impl Reader {
+    pub(super) fn number(&mut self) -> Result<u32, Trouble> {
+        Ok(self.fixed(4)?.get_u32())
+    }
+
+    pub(super) fn fixed(&mut self, length: usize) -> Result<Bytes, Trouble> {
+        let padded = length.checked_next_multiple_of(4).filter(|padded| *padded <= self.0.len());
+        let padded = padded.ok_or_else(|| Trouble::failed("its answer is cut short"))?;
+        Ok(self.0.split_to(padded).split_to(length))
+    }
+
+    pub(super) fn text(&mut self) -> Result<String, Trouble> {
+        let length = self.number()? as usize;
+        Ok(String::from_utf8_lossy(&self.fixed(length)?).into_owned())
+    }
+}
+
+/// A connection with libvirt.
+pub(super) struct Rpc {
+    stream: UnixStream,
+    buffer: BytesMut,
+    serial: u32,
+    /// Whether an event came while a reply was waited for.
+    pub(super) has_event: bool,
+}
+
+impl Rpc {
+    pub(super) async fn at(socket: &Path) -> Result<Self, Trouble> {
+        let stream =
+            UnixStream::connect(socket).await.map_err(|error| Trouble::at(socket, &error))?;
+        Ok(Self { stream, buffer: BytesMut::new(), serial: 0, has_event: false })
+    }
+
+    /// Calls a procedure.
+    ///
+    /// # Errors
+    /// The outer error is of the connection, the inner one is libvirt's own.
+    pub(super) async fn call(
+        &mut self,
+        procedure: u32,
+        arguments: Writer,
+    ) -> Result<Result<Reader, Trouble>, Trouble> {
+        self.serial = self.serial.wrapping_add(1);
+        let length = (HEADER_BYTES + arguments.0.len()) as u32;
+        let header = [length, PROGRAM, 1, procedure, 0, self.serial, 0].into_iter();
+        let packet = header.fold(Writer::default(), Writer::number).fixed(&arguments.0);
+        self.stream.write_all(&packet.0).await.map_err(|_| hung_up())?;
+        loop {
+            let (kind, serial, status, mut body) = self.packet().await?;
+            self.has_event |= kind == MESSAGE;
+            if (kind, serial) != (REPLY, self.serial) {
+                continue;
+            }
+            if status == 0 {
+                return Ok(Ok(body));
+            }
+            let (code, _part, has_words) = (body.number()?, body.number()?, body.number()? != 0);
+            let words = if has_words { body.text()? } else { format!("error {code}") };
+            let health = if DENIED.contains(&code) { Health::Denied } else { Health::Failed };
+            return Ok(Err(Trouble::new(health, words)));
+        }
+    }
+
+    /// Returns after an event; `false` where the connection has ended. May be dropped at any time.
+    pub(super) async fn event(&mut self) -> bool {
+        self.has_event || self.packet().await.is_ok()
+    }
+
+    /// The type, the serial, the status and the body of the next packet.
+    async fn packet(&mut self) -> Result<(u32, u32, u32, Reader), Trouble> {
+        loop {
+            if let Some(length) =
+                self.buffer.first_chunk().map(|word| u32::from_be_bytes(*word) as usize)
+            {
+                if !(HEADER_BYTES..=PACKET_BYTES_MAX).contains(&length) {
+                    return Err(Trouble::failed(format!("it sends a packet of {length} bytes")));
+                }
+                if self.buffer.len() >= length {
+                    let mut packet = self.buffer.split_to(length).freeze();
+                    packet.advance(16);
+                    return Ok((
+                        packet.get_u32(),
+                        packet.get_u32(),
+                        packet.get_u32(),
+                        Reader(packet),
+                    ));
+                }
+            }
+            self.buffer.reserve(4096);
+            if self.stream.read_buf(&mut self.buffer).await.unwrap_or(0) == 0 {
+                return Err(hung_up());
+            }
+        }
+    }
+}
+
+fn hung_up() -> Trouble {
+    Trouble::new(Health::Absent, "it hung up without an answer")
+}

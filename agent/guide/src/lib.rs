@@ -1,0 +1,58 @@
+//! The guide, which travels with the program: its topics, in Markdown.
+
+/// A topic of the guide.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Topic {
+    /// Its name in commands and paths.
+    pub name: &'static str,
+    /// Its text.
+    pub text: &'static str,
+}
+
+macro_rules! topics {
+    ($($name:literal),* $(,)?) => {
+        /// All topics, in the order in which one reads them.
+        pub const TOPICS: &[Topic] =
+            &[$(Topic { name: $name, text: include_str!(concat!("../", $name, ".md")) }),*];
+    };
+}
+
+topics![
+    "first-steps",
+    "joining",
+    "nodes",
+    "settings",
+    "using-settings",
+    "notifications",
+    "certificates",
+    "guests",
+    "rights",
+    "when-something-fails",
+    "monitoring",
+    "programs",
+    "security",
+    "owned-host",
+    "backup",
+    "upgrading",
+    "figures",
+    "commands",
+    "sections",
+    "metrics",
+];
+
+impl Topic {
+    /// The topic with this name.
+    pub fn named(name: &str) -> Option<Self> {
+        TOPICS.iter().copied().find(|topic| topic.name == name)
+    }
+
+    /// Its title.
+    pub fn title(self) -> &'static str {
+        self.text.lines().next().unwrap_or_default().trim_start_matches("# ")
+    }
+
+    /// What the reader gets from it: the first sentence.
+    pub fn about(self) -> &'static str {
+        self.text.lines().skip(1).find(|line| !line.trim().is_empty()).unwrap_or_default()
+    }
+}

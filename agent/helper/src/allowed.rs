@@ -1,0 +1,218 @@
+//! What root lets the agent have done on this host.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use peerage_engines::Site;
+use peerage_model::guests::Source;
+use peerage_model::hands::Followed;
+use serde::Deserialize;
+
+use super::dns::Hook;
+use super::following::Follow;
+use super::guests::{Engines, Wish};
+use super::listening::Port;
+use super::mounting::Mounts;
+use super::running::Command;
+use super::webroot::Webroots;
+
+/// Where it stands, unless `peerage hands` is told otherwise.
+pub const FILE: &str = "/etc/peerage/hands.toml";
+
+/// How long the file may let a command take, in seconds.
+pub(super) const TIMEOUT_SECONDS_MAX: u64 = 3600;
+
+/// What the file says.
+#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Allowed {
+    #[serde(default, rename = "folder")]
+    folders: Vec<Folder>,
+    #[serde(default, rename = "command")]
+    commands: BTreeMap<String, Command>,
+    /// The sections of the settings that the host follows by itself.
+    #[serde(default, rename = "follow")]
+    sections: BTreeMap<String, Follow>,
+    /// Where storages may lie; `None` where the host sets up none.
+    pub(super) storage: Option<Mounts>,
+    /// Where the agent may listen for http-01; `None` where it may not.
+    #[serde(rename = "http-01")]
+    port: Option<Port>,
+    #[serde(default)]
+    webroot: Webroots,
+    #[serde(default, rename = "dns")]
+    hooks: BTreeMap<String, Hook>,
+    #[serde(default, rename = "guests")]
+    engines: Engines,
+    /// The file itself, for messages.
+    #[serde(skip)]
+    source: PathBuf,
+}
+
+/// A folder in which files may be written, and in the folders below it.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Folder {
+    pub(super) path: PathBuf,
+    /// Whether files with secrets of the settings may be written there.
+    #[serde(default)]
+    secrets: bool,
+}
+
+impl Allowed {
+    /// Reads the file. Where there is none, nothing is allowed.
+    ///
+    /// # Errors
+    /// What is wrong with it, in words.
+    pub(super) fn read(path: &Path) -> Result<Self, String> {
+        let wrong = |why: &dyn std::fmt::Display| format!("{} {why}", path.display());
+        let mut file = match File::open(path) {
+            Ok(file) => file,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Ok(Self { source: path.to_owned(), ..Self::default() });
+            }
+            Err(error) => return Err(wrong(&format_args!("cannot be read: {error}"))),
+        };
+        let mut text = String::new();
+        let found = file.metadata().and_then(|found| file.read_to_string(&mut text).map(|_| found));
+        let found = found.map_err(|error| wrong(&format_args!("cannot be read: {error}")))?;
+        let own = rustix::process::geteuid().as_raw();
+        if ![0, own].contains(&found.uid()) || found.mode() & 0o022 != 0 {
+            return Err(wrong(&"can be written by others than root, so nothing in it counts"));
+        }
+        let said: Self = toml::from_str(&text).map_err(|error| {
+            wrong(&format_args!("makes no sense: {}", error.to_string().trim()))
+        })?;
+        let of_storages = said.storage.iter().flat_map(|mounts| &mounts.folders);
+        let of_files = said.folders.iter().map(|folder| &folder.path);
+        for folder in of_files.chain(of_storages).chain(&said.webroot.folders) {
+            if !folder.is_absolute() {
+                let folder = folder.display();
+                return Err(wrong(&format_args!(
+                    "lists the folder {folder}, which has no / in front"
+                )));
+            }
+        }
+        let known = Followed::ALL.map(Followed::name);
+        for (name, section) in &said.sections {
+            if !known.contains(&name.as_str()) {
+                let known = known.join(", ");
+                return Err(wrong(&format_args!("has [follow.{name}]; a host can follow {known}")));
+            }
+            if let Some(fault) = section.fault() {
+                return Err(wrong(&format_args!("is wrong in [follow.{name}]: it {fault}")));
+            }
+        }
+        for (name, hook) in &said.hooks {
+            if let Some(fault) = hook.fault() {
+                return Err(wrong(&format_args!("is wrong in [dns.{name}]: it {fault}")));
+            }
+        }
+        if let Some(fault) = said.engines.fault() {
+            return Err(wrong(&format_args!("is wrong in [guests]: it {fault}")));
+        }
+        let of_hooks =
+            said.hooks.iter().flat_map(|(name, hook)| hook.commands().map(move |one| (name, one)));
+        let of_sections =
+            said.sections.iter().filter_map(|(name, one)| Some((name, one.command()?)));
+        let listed = said.commands.iter().map(|(name, command)| (name, command.clone()));
+        for (name, command) in listed.chain(of_sections).chain(of_hooks) {
+            if command.run.first().is_none_or(String::is_empty) {
+                return Err(wrong(&format_args!("names no program for {name}")));
+            }
+            if !(1..=TIMEOUT_SECONDS_MAX).contains(&command.timeout().as_secs()) {
+                return Err(wrong(&format_args!(
+                    "gives {name} a timeout that is not from 1 to {TIMEOUT_SECONDS_MAX} seconds"
+                )));
+            }
+        }
+        Ok(Self { source: path.to_owned(), ..said })
+    }
+
+    /// How the host follows a section; `None` where it does not.
+    pub(super) fn section(&self, name: &str) -> Option<&Follow> {
+        self.sections.get(name)
+    }
+
+    /// A listed command.
+    ///
+    /// # Errors
+    /// None is listed under this name; the words say how to list it.
+    pub(super) fn command(&self, name: &str) -> Result<&Command, String> {
+        self.commands.get(name).ok_or_else(|| {
+            format!(
+                "this node allows no command {name}: root can list it in {} as [command.{name}]",
+                self.source.display()
+            )
+        })
+    }
+
+    /// The port of http-01, or words that say how to allow it.
+    pub(super) fn port(&self) -> Result<&Port, String> {
+        self.port.as_ref().ok_or_else(|| {
+            format!(
+                "this node does not let the agent listen on port 80: root allows it with [http-01] in {}",
+                self.source.display()
+            )
+        })
+    }
+
+    /// A listed engine, or words that say how to list it. It may block.
+    pub(super) fn engine(
+        &self,
+        wish: Wish,
+        source: Source,
+        place: Option<&Path>,
+    ) -> Result<Site, String> {
+        self.engines.site(wish, source, place, &self.source)
+    }
+
+    /// A listed webroot, or words that say how to list it.
+    pub(super) fn webroot(&self, root: &Path) -> Result<&PathBuf, String> {
+        self.webroot.folders.iter().find(|listed| *listed == root).ok_or_else(|| {
+            format!(
+                "this node allows no webroot {}: root can list it in {} in `folders` of [webroot]",
+                root.display(),
+                self.source.display()
+            )
+        })
+    }
+
+    /// A listed DNS hook, or words that say how to list it.
+    pub(super) fn hook(&self, name: &str) -> Result<&Hook, String> {
+        self.hooks.get(name).ok_or_else(|| {
+            format!(
+                "this node allows no DNS hook {name}: root can list it in {} as [dns.{name}]",
+                self.source.display()
+            )
+        })
+    }
+
+    /// The listed folder in which a file lies, the innermost one.
+    ///
+    /// # Errors
+    /// It lies in none, or secrets may not lie there; the words say how to allow it.
+    pub(super) fn folder(&self, file: &Path, has_secrets: bool) -> Result<&Folder, String> {
+        let source = self.source.display();
+        let above = self
+            .folders
+            .iter()
+            .filter(|folder| file.starts_with(&folder.path) && file != folder.path);
+        let Some(folder) = above.max_by_key(|folder| folder.path.as_os_str().len()) else {
+            return Err(format!(
+                "this node allows no file {}: root can list its folder in {source} as [[folder]]",
+                file.display()
+            ));
+        };
+        if has_secrets && !folder.secrets {
+            return Err(format!(
+                "this node allows no secrets in {}: root can say `secrets = true` beside it in {source}",
+                folder.path.display()
+            ));
+        }
+        Ok(folder)
+    }
+}

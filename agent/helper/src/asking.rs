@@ -1,0 +1,192 @@
+//! How the agent asks its hands.
+
+use std::io;
+use std::net::TcpListener;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use peerage_model::guests::{Order, Report, Source, Taken};
+use peerage_model::hands::{ANSWER_BYTES_MAX, Answer, REPORT_BYTES_MAX, Request};
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+
+use super::allowed::{FILE, TIMEOUT_SECONDS_MAX};
+use super::listening;
+
+/// How long an answer may take. Commands have a shorter bound of their own.
+const ANSWER_MAX: Duration = Duration::from_secs(2 * TIMEOUT_SECONDS_MAX + 60);
+
+/// What is said where nobody listens.
+const MISSING: &str = "this node lets the agent write no files and run no commands: root allows it by \
+                       `systemctl enable --now peerage-hands.socket`";
+
+/// How long the hands may be silent about an engine. A list takes at most 30 s.
+const SILENCE_MAX: Duration = Duration::from_secs(45);
+
+/// What the hands tell of one engine.
+#[derive(Debug)]
+pub struct Reports(BufReader<UnixStream>);
+
+impl Reports {
+    /// The next report; `None` where the hands have ended, or hang.
+    pub async fn next(&mut self) -> Option<Report> {
+        self.line().await
+    }
+
+    async fn line<T: DeserializeOwned>(&mut self) -> Option<T> {
+        let (mut line, mut bounded) = (Vec::new(), (&mut self.0).take(REPORT_BYTES_MAX));
+        timeout(SILENCE_MAX, bounded.read_until(b'\n', &mut line)).await.ok()?.ok()?;
+        serde_json::from_slice(&line).ok()
+    }
+}
+
+/// Where the hands are asked.
+#[derive(Debug, Clone)]
+pub struct Hands {
+    socket: PathBuf,
+}
+
+impl Hands {
+    /// The hands that listen on this socket.
+    pub fn at(socket: PathBuf) -> Self {
+        Self { socket }
+    }
+
+    /// Has something done. Answers with whether anything changed.
+    ///
+    /// # Errors
+    /// Why it is not done, in words. What the hands had begun may be done in part.
+    pub async fn ask(&self, request: &Request) -> Result<bool, String> {
+        self.verdict(request).await?
+    }
+
+    /// As [`ask`](Self::ask). The inner error is a refusal of the hands.
+    ///
+    /// # Errors
+    /// They did not answer, so it is not known what they did.
+    pub async fn verdict(&self, request: &Request) -> Result<Result<bool, String>, String> {
+        Ok(match self.answer(request).await? {
+            None => Err(MISSING.to_owned()),
+            Some(Answer::Failed(why)) => Err(why),
+            Some(answer) => Ok(answer == Answer::Done { changed: true }),
+        })
+    }
+
+    /// Has something done that is off unless root has this table in `hands.toml`. Where it is off, it answers with
+    /// how to turn it on.
+    ///
+    /// # Errors
+    /// As [`ask`](Self::ask).
+    pub async fn follow(&self, request: &Request, table: &str) -> Result<Option<String>, String> {
+        match self.answer(request).await? {
+            None => Ok(Some(MISSING.to_owned())),
+            Some(Answer::Off) => {
+                Ok(Some(format!("it is off here: root turns it on with [{table}] in {FILE}")))
+            }
+            Some(Answer::Failed(why)) => Err(why),
+            Some(Answer::Done { .. } | Answer::Taken(_)) => Ok(None),
+        }
+    }
+
+    /// A listener on the port of http-01, which does not block. The port is free again when it is dropped.
+    ///
+    /// # Errors
+    /// Root does not allow it, or the port is in use; the words say what to do.
+    pub async fn listen(&self) -> Result<TcpListener, String> {
+        match self.reply(&Request::Listen).await?.ok_or(MISSING)? {
+            (Answer::Failed(why), _) => Err(why),
+            (_, Some(socket)) => Ok(socket.into()),
+            (_, None) => {
+                Err("the socket did not arrive: the agent may have too many open files".to_owned())
+            }
+        }
+    }
+
+    /// Has the guests of an engine listed, from now on. `place` is where the configuration has the engine.
+    ///
+    /// # Errors
+    /// Root does not allow it; the words say how to.
+    pub async fn guests(&self, source: Source, place: Option<PathBuf>) -> Result<Reports, String> {
+        let stream = self
+            .send(&Request::Guests { source, place })
+            .await
+            .map_err(|_| not_running(source, "list"))?;
+        let mut reports = Reports(BufReader::new(stream));
+        match reports.line().await {
+            Some(Answer::Failed(why)) => Err(why),
+            Some(_) => Ok(reports),
+            None => Err("peerage hands, which asks it for the agent, does not answer".to_owned()),
+        }
+    }
+
+    /// Has a guest started or stopped. The inner error is the engine's, or says that the hands ended meanwhile.
+    ///
+    /// # Errors
+    /// Root does not allow it; the words say how to.
+    pub async fn power(
+        &self,
+        order: Order,
+        place: Option<PathBuf>,
+    ) -> Result<Result<Taken, String>, String> {
+        let source = order.source;
+        match self.answer(&Request::Power { order, place }).await {
+            Ok(Some(Answer::Taken(taken))) => Ok(taken),
+            Ok(Some(Answer::Failed(why))) => Err(why),
+            Ok(_) => Err(not_running(source, "power")),
+            Err(why) => Ok(Err(why)),
+        }
+    }
+
+    /// The files that change when root allows something new: the list at its usual place, and the socket.
+    pub fn files(&self) -> [PathBuf; 2] {
+        [FILE.into(), self.socket.clone()]
+    }
+
+    async fn answer(&self, request: &Request) -> Result<Option<Answer>, String> {
+        Ok(self.reply(request).await?.map(|(answer, _)| answer))
+    }
+
+    /// `None` where nobody listens.
+    async fn reply(&self, request: &Request) -> Result<Option<Reply>, String> {
+        let hands = "the process that does it for the agent (peerage hands)";
+        match timeout(ANSWER_MAX, self.exchange(request)).await {
+            Ok(Ok(answer)) => Ok(Some(answer)),
+            Ok(Err(error)) if is_missing(&error) => Ok(None),
+            Ok(Err(error)) => Err(format!("{hands} ended: {error}")),
+            Err(_) => Err(format!("{hands} does not answer")),
+        }
+    }
+
+    async fn exchange(&self, request: &Request) -> io::Result<Reply> {
+        let stream = self.send(request).await?;
+        let (first, socket) = listening::receive(&stream).await?;
+        let mut answer = vec![first];
+        BufReader::new(stream).take(ANSWER_BYTES_MAX).read_until(b'\n', &mut answer).await?;
+        Ok((serde_json::from_slice(&answer)?, socket))
+    }
+
+    async fn send(&self, request: &Request) -> io::Result<UnixStream> {
+        let mut stream = UnixStream::connect(&self.socket).await?;
+        let mut line = serde_json::to_vec(request)?;
+        line.push(b'\n');
+        stream.write_all(&line).await?;
+        Ok(stream)
+    }
+}
+
+/// An answer, and the socket that came with it.
+type Reply = (Answer, Option<OwnedFd>);
+
+fn not_running(source: Source, key: &str) -> String {
+    format!(
+        "root allows it with `{key} = [\"{}\"]` in [guests] of {FILE}, and `systemctl enable --now peerage-hands.socket`",
+        source.engine
+    )
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
+}

@@ -1,0 +1,61 @@
+//! The five files of a certificate: the four that certbot writes, and the one that HAProxy reads.
+
+use peerage_model::hands::{CertFiles, NewFile};
+use rustls::InconsistentKeys::KeyMismatch;
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+
+/// Their names.
+pub(super) const NAMES: [&str; 5] =
+    ["cert.pem", "chain.pem", "fullchain.pem", "privkey.pem", "combined.pem"];
+
+/// The mode of the files without the key.
+const PUBLIC_MODE: u32 = 0o644;
+
+/// The last line of a certificate (RFC 7468).
+const END: &str = "-----END CERTIFICATE-----";
+
+/// The files, each with its bare name as its path.
+///
+/// # Errors
+/// The request is unfit, or the key is not the leaf's. The words quote nothing of the key.
+pub(super) fn files(cert: &CertFiles) -> Result<Vec<NewFile>, String> {
+    cert.check()?;
+    let (key, full) = (format!("{}\n", cert.key.trim()), format!("{}\n", cert.chain.trim()));
+    let (leaf, issuers) = full.split_once(END).ok_or("the chain has no certificate")?;
+    check_pair(&key, &full)?;
+    let contents = [
+        (format!("{leaf}{END}\n"), PUBLIC_MODE),
+        (issuers.trim_start().to_owned(), PUBLIC_MODE),
+        (full.clone(), PUBLIC_MODE),
+        (key.clone(), cert.mode),
+        (format!("{full}{key}"), cert.mode),
+    ];
+    let files = NAMES.into_iter().zip(contents).map(|(name, (text, mode))| NewFile {
+        path: name.into(),
+        text,
+        mode,
+        owner: cert.owner.clone(),
+        group: cert.group.clone(),
+        ..NewFile::default()
+    });
+    Ok(files.collect())
+}
+
+fn check_pair(key: &str, chain: &str) -> Result<(), &'static str> {
+    if chain.contains("PRIVATE KEY") {
+        return Err("the chain holds a private key, and all users may read the chain");
+    }
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| "the key is no PEM")?;
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
+    let chain = chain.map_err(|_| "the chain is no PEM")?;
+    match CertifiedKey::from_der(chain, key, &default_provider()) {
+        Err(rustls::Error::InconsistentKeys(KeyMismatch)) => {
+            Err("the key does not belong to the certificate")
+        }
+        // An imported key may be of a type that ring does not know, such as P-521.
+        _ => Ok(()),
+    }
+}

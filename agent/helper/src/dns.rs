@@ -1,0 +1,171 @@
+//! Hooks that change TXT records for dns-01. Each is called as the ACME client calls it for which it was written.
+
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use peerage_model::hands::DnsChange;
+use serde::Deserialize;
+use tracing::info;
+
+use super::running::{Command, With, run};
+
+/// The script that loads a provider of acme.sh.
+const DNSAPI: &str = include_str!("dnsapi.sh");
+
+/// Variables by which settings would choose the code that root runs. This catches slips; it cannot be complete.
+const LOADERS: [&str; 12] = [
+    "BASH_ENV",
+    "ENV",
+    "HOME",
+    "IFS",
+    "NODE_OPTIONS",
+    "PATH",
+    "PERL5LIB",
+    "PERL5OPT",
+    "PS4",
+    "PYTHONPATH",
+    "RUBYOPT",
+    "SHELLOPTS",
+];
+
+/// A table `[dns.NAME]`.
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Hook {
+    #[serde(default)]
+    style: Style,
+    run: Vec<String>,
+    /// For certbot: the command that removes a value.
+    cleanup: Option<Vec<String>>,
+    /// For acme.sh: its main file, whose functions the providers use.
+    library: Option<String>,
+    /// How long a call may take, in seconds.
+    timeout: Option<u64>,
+    /// The variables that the data of a plugin may set.
+    #[serde(default)]
+    variables: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Style {
+    #[default]
+    Peerage,
+    Lego,
+    Certbot,
+    Dehydrated,
+    ModMd,
+    #[serde(rename = "acme.sh")]
+    AcmeSh,
+}
+
+impl Hook {
+    /// Its commands as root wrote them.
+    pub(super) fn commands(&self) -> impl Iterator<Item = Command> {
+        let all = [&self.run].into_iter().chain(&self.cleanup);
+        all.map(|run| Command { run: run.clone(), timeout: self.timeout })
+    }
+
+    /// What is wrong with the table, as words that follow "it".
+    pub(super) fn fault(&self) -> Option<String> {
+        if let Some(name) = self.variables.iter().find(|name| !is_settable(name)) {
+            return Some(format!("lists {name:?}, which is no variable that settings may set"));
+        }
+        let are_paths = self.run.iter().chain(&self.library).all(|file| file.starts_with('/'));
+        let fault = if self.cleanup.is_some() && self.style != Style::Certbot {
+            "has `cleanup`, which only the style certbot takes"
+        } else if self.library.is_some() && self.style != Style::AcmeSh {
+            "has `library`, which only the style acme.sh takes"
+        } else if self.style == Style::AcmeSh && !(self.run.len() == 1 && are_paths) {
+            "must name one file of dnsapi in `run`, and all files by their whole paths"
+        } else {
+            return None;
+        };
+        Some(fault.to_owned())
+    }
+
+    /// Adds or removes a value. Answers with whether a command was run.
+    ///
+    /// # Errors
+    /// The change is unfit, sets a variable that is not listed, or the hook failed or took too long.
+    pub(super) async fn change(&self, change: &DnsChange) -> Result<bool, String> {
+        change.check()?;
+        let name = format!("dns.{}", change.hook);
+        if let Some(variable) = change.environment.keys().find(|it| !self.variables.contains(it)) {
+            let variable = if is_name(variable) { variable } else { "with such a name" };
+            return Err(format!(
+                "this node allows no variable {variable:.64} in the plugin's data: root can list it in `variables` of [{name}]"
+            ));
+        }
+        let private = Permissions::from_mode(0o700);
+        let scratch =
+            tempfile::Builder::new().prefix("peerage-dns-").permissions(private).tempdir();
+        let scratch =
+            scratch.map_err(|error| format!("{name} has no temporary folder: {error}"))?;
+        let Some(words) = self.words(change, scratch.path()) else { return Ok(false) };
+        let has_secrets = !change.environment.is_empty();
+        let environment = self.environment(change);
+        let with = With { environment: &environment, has_secrets, ..With::default() };
+        let hidden =
+            if has_secrets { "; its output is hidden, since it was given secrets" } else { "" };
+        let command = Command { run: words, timeout: self.timeout };
+        run(&name, &command, with).await.map_err(|why| why + hidden)?;
+        let done = if change.is_added { "added" } else { "removed" };
+        info!("{name} {done} a value of {}", change.fqdn);
+        Ok(true)
+    }
+
+    /// The command line; `None` where the hook has no command for this change.
+    fn words(&self, change: &DnsChange, scratch: &Path) -> Option<Vec<String>> {
+        let DnsChange { fqdn, token, value, is_added, .. } = change;
+        let verb = |add: &'static str, remove: &'static str| if *is_added { add } else { remove };
+        let owned = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
+        let with = |arguments: &[&str]| [self.run.clone(), owned(arguments)].concat();
+        Some(match self.style {
+            Style::Peerage => with(&[verb("add", "remove"), fqdn, value]),
+            Style::Lego => with(&[verb("present", "cleanup"), &format!("{fqdn}."), value]),
+            Style::Certbot if *is_added => self.run.clone(),
+            Style::Certbot => self.cleanup.clone()?,
+            Style::Dehydrated => {
+                with(&[verb("deploy_challenge", "clean_challenge"), domain(change), token, value])
+            }
+            Style::ModMd => with(&[verb("setup", "teardown"), domain(change), value]),
+            Style::AcmeSh => {
+                let library = self.library.as_deref().unwrap_or_default();
+                // acme.sh's installer prefers bash too, and some providers need it.
+                let shell = if Path::new("/bin/bash").exists() { "/bin/bash" } else { "/bin/sh" };
+                let stub =
+                    owned(&[shell, "-c", DNSAPI, "dnsapi", &scratch.to_string_lossy(), library]);
+                [stub, with(&[verb("add", "rm"), fqdn, value])].concat()
+            }
+        })
+    }
+
+    fn environment<'c>(&self, change: &'c DnsChange) -> Vec<(&'c str, &'c str)> {
+        let data = change.environment.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let certbot = [
+            ("CERTBOT_DOMAIN", domain(change)),
+            ("CERTBOT_IDENTIFIER", domain(change)),
+            ("CERTBOT_ALL_DOMAINS", domain(change)),
+            ("CERTBOT_VALIDATION", change.value.as_str()),
+            ("CERTBOT_REMAINING_CHALLENGES", "0"),
+        ];
+        data.chain(certbot.into_iter().filter(|_| self.style == Style::Certbot)).collect()
+    }
+}
+
+/// The domain for a hook that puts `_acme-challenge.` in front by itself. Where a CNAME leads to a name without
+/// that label, the hook gets the proved domain and has to know the target, as those for acme-dns do.
+fn domain(change: &DnsChange) -> &str {
+    change.fqdn.strip_prefix("_acme-challenge.").unwrap_or(&change.domain)
+}
+
+fn is_settable(variable: &str) -> bool {
+    is_name(variable) && !LOADERS.contains(&variable) && !variable.starts_with("LD_")
+}
+
+fn is_name(variable: &str) -> bool {
+    variable.starts_with(|c: char| !c.is_ascii_digit())
+        && variable.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+}

@@ -1,0 +1,160 @@
+//! Sections of the settings that this host follows by itself, where root says so: the names of hosts, the servers
+//! that tell the time, and the certificate authorities that are trusted.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use peerage_model::hands::{NewFile, Text};
+use serde::Deserialize;
+
+use super::running::Command;
+use super::writing::Draft;
+
+/// What the names of our files begin with in a folder that others use, too.
+const OURS: &str = "peerage-";
+
+/// The lines around a block in a file of others.
+const BEGIN: &str = "# begin of peerage: these lines come from the settings of the Data Center";
+const END: &str = "# end of peerage";
+
+/// Where the texts of a section go, and what is run after that.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Follow {
+    /// A file that says nothing else.
+    file: Option<PathBuf>,
+    /// A file of others, in which the text is a block.
+    block: Option<PathBuf>,
+    /// A folder with a file for each text.
+    folder: Option<PathBuf>,
+    /// Which of the texts goes into the file, by its name; the first where none is named.
+    form: Option<String>,
+    /// What is run when something has changed.
+    #[serde(default)]
+    run: Vec<String>,
+    timeout: Option<u64>,
+}
+
+impl Follow {
+    /// What is wrong with it, if anything is.
+    pub(super) fn fault(&self) -> Option<&'static str> {
+        let places = [&self.file, &self.block, &self.folder].into_iter().flatten();
+        match places.clone().count() {
+            1 if places.clone().all(|place| place.is_absolute()) => None,
+            1 => Some("names a place that has no / in front"),
+            _ => Some("must name one of file, block and folder"),
+        }
+    }
+
+    /// What is run when something has changed.
+    pub(super) fn command(&self) -> Option<Command> {
+        let run = self.run.clone();
+        (!run.is_empty()).then_some(Command { run, timeout: self.timeout })
+    }
+
+    /// Makes the host say these texts, and nothing that was said there before. Answers with whether that changed
+    /// anything.
+    pub(super) fn say(&self, texts: &[Text]) -> io::Result<bool> {
+        let chosen = match &self.form {
+            Some(form) => texts.iter().find(|text| text.name == *form),
+            None => texts.first(),
+        };
+        if chosen.is_none() && !texts.is_empty() {
+            let forms: Vec<_> = texts.iter().map(|text| text.name.as_str()).collect();
+            return Err(io::Error::other(format!("`form` must be one of {}", forms.join(", "))));
+        }
+        let text = chosen.map_or("", |text| text.text.as_str());
+        match (&self.file, &self.block, &self.folder) {
+            (Some(file), _, _) if text.is_empty() => remove(file),
+            (Some(file), _, _) => put(plain(file, text)?),
+            (_, Some(file), _) => put(Draft::changed(file, |old| with_block(old, text))?),
+            (_, _, Some(folder)) => {
+                let mut is_changed = false;
+                let names: Vec<_> =
+                    texts.iter().map(|text| format!("{OURS}{}", text.name)).collect();
+                for (name, text) in names.iter().zip(texts) {
+                    is_changed |= put(plain(&folder.join(name), &text.text)?)?;
+                }
+                let entries = match fs::read_dir(folder) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(is_changed),
+                    entries => entries?,
+                };
+                for entry in entries {
+                    let name = entry?.file_name();
+                    let is_ours = name.to_str().is_some_and(|name| name.starts_with(OURS));
+                    if is_ours && !names.iter().any(|known| OsStr::new(known) == name) {
+                        is_changed |= remove(&folder.join(name))?;
+                    }
+                }
+                Ok(is_changed)
+            }
+            (None, None, None) => Ok(false),
+        }
+    }
+}
+
+fn plain(path: &Path, text: &str) -> io::Result<Draft> {
+    let file =
+        NewFile { path: path.to_owned(), text: text.to_owned(), mode: 0o644, ..NewFile::default() };
+    Draft::new(Path::new("/"), file)
+}
+
+/// Gives a file its place. Answers with whether another one was there.
+pub(super) fn put(draft: Draft) -> io::Result<bool> {
+    let differs = draft.differs()?;
+    if differs {
+        draft.prepare()?;
+        draft.take()?;
+    }
+    Ok(differs)
+}
+
+/// Answers with whether the file was there.
+pub(super) fn remove(file: &Path) -> io::Result<bool> {
+    match fs::remove_file(file) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// A text of others with our block as it is to be; without one where it is empty.
+fn with_block(old: &str, block: &str) -> io::Result<String> {
+    let line = |line: &str| old.lines().position(|other| other == line);
+    let lines: Vec<&str> = old.lines().collect();
+    let (before, after) = match (line(BEGIN), line(END)) {
+        (Some(begin), Some(end)) if begin < end => (&lines[..begin], &lines[end + 1..]),
+        (None, None) => (&lines[..], &lines[lines.len()..]),
+        // Nothing tells which lines are ours.
+        _ => {
+            return Err(io::Error::other(
+                "the block lacks its first or last line: remove the rest of it",
+            ));
+        }
+    };
+    let ours = [BEGIN].into_iter().chain(block.lines()).chain([END]);
+    let ours = ours.filter(|_| !block.is_empty());
+    let lines = before.iter().copied().chain(ours).chain(after.iter().copied());
+    Ok(lines.map(|line| format!("{line}\n")).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_changes_in_its_place_and_leaves_nothing_behind() {
+        assert!(with_block(&format!("{BEGIN}\n10.0.0.7 mine\n"), "10.0.0.1 a\n").is_err());
+        let with_block = |old: &str, block| with_block(old, block).unwrap();
+        let first = with_block("127.0.0.1 localhost\n", "10.0.0.1 a\n");
+        assert_eq!(first, format!("127.0.0.1 localhost\n{BEGIN}\n10.0.0.1 a\n{END}\n"));
+        let later = with_block(&(first + "::1 localhost\n"), "10.0.0.2 a\n10.0.0.3 b\n");
+        assert_eq!(
+            later,
+            format!("127.0.0.1 localhost\n{BEGIN}\n10.0.0.2 a\n10.0.0.3 b\n{END}\n::1 localhost\n")
+        );
+        assert_eq!(with_block(&later, ""), "127.0.0.1 localhost\n::1 localhost\n");
+    }
+}

@@ -1,0 +1,123 @@
+//! The guests of listed engines. Root talks with the engine itself and never passes its socket on: whoever has Docker's
+//! socket is root. So the agent gets lists, and can have guests started and stopped, and nothing else.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use peerage_engines::{self as engines, Site};
+use peerage_model::guests::{Engine, Health, Order, Report, Source, Taken};
+use peerage_model::hands::Answer;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+use tokio::net::unix::WriteHalf;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tracing::info;
+
+/// How much longer than the guest an engine is waited for.
+const LATE_MAX: Duration = Duration::from_secs(30);
+
+/// The table `[guests]`.
+#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Engines {
+    /// The engines whose guests may be listed.
+    list: Vec<Engine>,
+    /// The engines whose guests may be started and stopped, and listed.
+    power: Vec<Engine>,
+    /// The sockets and folders of engines that are not at their usual places.
+    at: BTreeMap<Engine, PathBuf>,
+}
+
+/// What the agent wants of an engine.
+#[derive(Clone, Copy)]
+pub(super) enum Wish {
+    List,
+    Power,
+}
+
+impl Engines {
+    /// What is wrong with the table.
+    pub(super) fn fault(&self) -> Option<String> {
+        let mut named = self.list.iter().chain(&self.power).chain(self.at.keys());
+        named.any(|engine| *engine == Engine::Other).then(|| {
+            format!("names an engine that is none of {}", Engine::ALL.map(Engine::word).join(", "))
+        })
+    }
+
+    /// The engine, where root allows this. `place` is where the agent's configuration has it. It may block.
+    ///
+    /// # Errors
+    /// Words that say how to allow it in this file.
+    pub(super) fn site(
+        &self,
+        wish: Wish,
+        source: Source,
+        place: Option<&Path>,
+        file: &Path,
+    ) -> Result<Site, String> {
+        let (engine, file) = (source.engine, file.display());
+        let (is_listed, key) = match wish {
+            Wish::List => (self.list.contains(&engine) || self.power.contains(&engine), "list"),
+            Wish::Power => (self.power.contains(&engine), "power"),
+        };
+        if !is_listed {
+            return Err(format!(
+                "root allows it with `{key} = [\"{engine}\"]` in [guests] of {file}"
+            ));
+        }
+        match place {
+            None => {
+                Site::usual(source).ok_or_else(|| format!("root finds no {source} on this host"))
+            }
+            Some(place) if self.at.get(&engine).is_some_and(|at| at == place) => {
+                Ok(Site::at(source, place.to_owned()))
+            }
+            Some(place) => {
+                Err(format!("root allows it with `{engine} = {place:?}` in [guests.at] of {file}"))
+            }
+        }
+    }
+}
+
+/// Answers, and then writes one report after the other, until the agent hangs up or `is_allowed` says no.
+pub(super) async fn report<F: Future<Output = bool>>(
+    site: &Site,
+    stream: &mut UnixStream,
+    is_allowed: impl Fn() -> F,
+) {
+    info!("lists the guests of {} for the agent", site.source);
+    let ((sender, mut reports), (mut from, mut to)) = (mpsc::channel(1), stream.split());
+    let watching = async move {
+        if let Some(trouble) = engines::watch(site, &sender).await {
+            let _ = sender.send(Report::Trouble { health: Health::Denied, why: trouble.why }).await;
+        }
+    };
+    let writing = async move {
+        write(&mut to, &Answer::Done { changed: false }).await?;
+        while let Some(report) = reports.recv().await {
+            is_allowed().await.then_some(())?;
+            write(&mut to, &report).await?;
+        }
+        Some(())
+    };
+    tokio::select! {
+        _ = async { tokio::join!(watching, writing) } => {}
+        _ = from.read_u8() => {}
+    }
+}
+
+async fn write(to: &mut WriteHalf<'_>, line: &(impl Serialize + Sync)) -> Option<()> {
+    let mut line = serde_json::to_vec(line).ok()?;
+    line.push(b'\n');
+    to.write_all(&line).await.ok()
+}
+
+/// Has a guest started or stopped.
+pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, String> {
+    info!("asks {} to {} {:?}", site.source, order.action, order.name);
+    let taken = timeout(order.deadline() + LATE_MAX, engines::power(site, order)).await;
+    taken.map_err(|_| "it does not answer".to_owned())?.map_err(|trouble| trouble.why)
+}

@@ -1,0 +1,435 @@
+//! The process of root that does what is listed.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::os::unix::net::UnixListener as Listener;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use futures_util::FutureExt as _;
+use peerage_engines::Site;
+use peerage_model::guests::Source;
+use peerage_model::hands::{Answer, NewFile, REQUEST_BYTES_MAX, Request};
+use rustix::fs::Mode;
+use rustix::process::umask;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::OwnedMutexGuard;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use super::allowed::Allowed;
+use super::guests::{self, Wish};
+use super::mounting::{Mounted, set_up};
+use super::running::{self, Command, With, run};
+use super::writing::Draft;
+use super::{deploying, listening, webroot};
+
+/// After how long without a request the process ends, where systemd starts it again for the next one.
+const IDLE: Duration = Duration::from_secs(30);
+
+/// How long a request may take to arrive.
+const ARRIVAL_MAX: Duration = Duration::from_secs(10);
+
+/// How many requests are under way at once; more wait. It is as many as an agent has consumers.
+const AT_ONCE: usize = 512;
+
+/// How long a request waits for an earlier one on the same storage. The kernel may hold that one for ever.
+const STORAGE_TURN_MAX: Duration = Duration::from_secs(60);
+
+/// How the process is started.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The file that lists what is allowed.
+    pub file: PathBuf,
+    /// Where it listens. Without it systemd has to give it a listening socket as its standard input.
+    pub socket: Option<PathBuf>,
+}
+
+/// Does what the agent asks for, as far as it is listed.
+///
+/// # Errors
+/// It cannot listen.
+pub fn serve(options: Options) -> anyhow::Result<()> {
+    let (listener, idle) = match &options.socket {
+        Some(socket) => (bind(socket)?, None),
+        None => (given()?, Some(IDLE)),
+    };
+    listener.set_nonblocking(true)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let listener = UnixListener::from_std(listener)?;
+        let work = Work::listed_in(options.file);
+        let mut under_way = JoinSet::new();
+        loop {
+            if under_way.len() >= AT_ONCE {
+                under_way.join_next().await;
+                continue;
+            }
+            let next = timeout(idle.unwrap_or(Duration::MAX), listener.accept());
+            let next = next.await;
+            while under_way.try_join_next().is_some() {}
+            match next {
+                Ok(Ok((stream, _))) => drop(under_way.spawn(work.clone().answer(stream))),
+                Ok(Err(error)) => {
+                    warn!("no request can be taken: {error}");
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+                // A request that comes now stays in the socket, and systemd starts the next process for it.
+                Err(_) if under_way.is_empty() => return Ok(()),
+                Err(_) => {}
+            }
+        }
+    })
+}
+
+/// The socket that systemd listens on.
+fn given() -> anyhow::Result<Listener> {
+    let stdin = io::stdin();
+    if !rustix::net::sockopt::socket_acceptconn(stdin.as_fd()).unwrap_or(false) {
+        bail!(
+            "systemd starts this command when the agent needs it (peerage-hands.socket); where there is no \
+             systemd, --listen says where it listens"
+        );
+    }
+    Ok(stdin.as_fd().try_clone_to_owned()?.into())
+}
+
+/// Listens on a socket of its own. It belongs to whom its folder belongs to.
+fn bind(socket: &Path) -> anyhow::Result<Listener> {
+    let listens = || format!("cannot listen on {}", socket.display());
+    match fs::remove_file(socket) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(error).with_context(listens);
+        }
+        _ => {}
+    }
+    // Its mode is right from the start, and no name is looked up twice that may lead elsewhere then.
+    let mask = umask(Mode::from_raw_mode(0o177));
+    let listener = Listener::bind(socket);
+    umask(mask);
+    let listener = listener.with_context(listens)?;
+    let folder = socket.parent().filter(|folder| !folder.as_os_str().is_empty());
+    let owner = fs::metadata(folder.unwrap_or(Path::new("."))).with_context(listens)?;
+    lchown(socket, Some(owner.uid()), Some(owner.gid())).with_context(listens)?;
+    Ok(listener)
+}
+
+/// What all requests share.
+#[derive(Debug)]
+pub(super) struct Work {
+    file: PathBuf,
+    /// Who writes in a folder, or runs a command that was asked for: one at a time for each of them.
+    turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+}
+
+impl Work {
+    pub(super) fn listed_in(file: PathBuf) -> Arc<Self> {
+        Arc::new(Self { file, turns: Mutex::default() })
+    }
+
+    /// Answers one request.
+    pub(super) async fn answer(self: Arc<Self>, mut stream: UnixStream) {
+        let outcome = match read(&mut stream).await {
+            Ok(Request::Guests { source, place }) => {
+                let engine = || self.engine(Wish::List, source, place.clone());
+                match engine().await {
+                    Ok(site) => {
+                        return guests::report(&site, &mut stream, || {
+                            engine().map(|it| it.is_ok())
+                        })
+                        .await;
+                    }
+                    // The agent shows this, and asks again and again, so it is not logged.
+                    Err(why) => Ok(Answer::Failed(why)),
+                }
+            }
+            Ok(request) => self.carry_out(request, &stream).await,
+            Err(why) => Err(why),
+        };
+        let answer =
+            outcome.inspect_err(|why| warn!("not done: {why}")).unwrap_or_else(Answer::Failed);
+        let mut line = serde_json::to_vec(&answer).unwrap_or_default();
+        line.push(b'\n');
+        // An agent that was restarted meanwhile asks again.
+        let _ = stream.write_all(&line).await;
+    }
+
+    async fn carry_out(&self, request: Request, stream: &UnixStream) -> Result<Answer, String> {
+        let file = self.file.clone();
+        let allowed = spawn_blocking(move || Allowed::read(&file)).await;
+        let allowed = allowed.map_err(|error| error.to_string())??;
+        let changed = match request {
+            Request::Run { command, input, has_secrets, loads } => {
+                let listed = allowed.command(&command)?;
+                let _turn = self.turn(format!("command {command}")).await;
+                let _folder = match loads {
+                    Some(file) => Some(self.folder_turn(&allowed.folder(&file, false)?.path).await),
+                    None => None,
+                };
+                if has_hung_up(stream) {
+                    return Err(format!("{command}: the agent that asked is gone"));
+                }
+                let with = With { input: &input, has_secrets, ..With::default() };
+                run(&command, listed, with).await?;
+                true
+            }
+            Request::Compare(file) => {
+                let (draft, _turn) = self.draft(&allowed, file).await?;
+                on_disk(&draft, Draft::differs).await?
+            }
+            Request::Write(file) => self.write(&allowed, file, stream).await?,
+            Request::Follow { section, texts, is_known } => {
+                let Some(follow) = allowed.section(&section).cloned() else {
+                    return Ok(Answer::Off);
+                };
+                let _turn = self.turn(format!("section {section}")).await;
+                let command = follow.command();
+                let said = spawn_blocking(move || follow.say(&texts)).await;
+                let changed = said.map_err(|error| error.to_string())?;
+                let changed = changed.map_err(|error| format!("{section}: {error}"))?;
+                if let Some(command) = command.filter(|_| changed || !is_known) {
+                    run(&format!("of {section}"), &command, With::default()).await?;
+                }
+                if changed {
+                    info!("this host follows {section}: what it says there has changed");
+                }
+                changed
+            }
+            Request::Mounts | Request::Unmount { .. } if allowed.storage.is_none() => {
+                return Ok(Answer::Off);
+            }
+            Request::Mounts => false,
+            Request::Mount { id, storage } => {
+                let Some(mounts) = &allowed.storage else { return Ok(Answer::Off) };
+                let layout = mounts.layout(&id, &storage)?;
+                let _turn = self.storage_turn(&layout.path, stream).await?;
+                set_up(&id, layout, storage.create_base_path).await?;
+                true
+            }
+            Request::Unmount { but } => {
+                let mut outcome = Ok(false);
+                for gone in Mounted::all_but(but).await? {
+                    let taking = async {
+                        let _turn = self.storage_turn(&gone.path, stream).await?;
+                        gone.take_away().await
+                    };
+                    // One that is in use does not hold up the others.
+                    outcome = outcome.and(taking.await.map(|()| true));
+                }
+                outcome?
+            }
+            Request::Deploy(cert) => {
+                check_plain(&cert.folder)?;
+                let link = cert.folder.join(deploying::CURRENT);
+                let listed = allowed.folder(&link, true)?.path.clone();
+                let _turn = self.folder_turn(&listed).await;
+                at_place(&cert.folder.clone(), move || deploying::deploy(&listed, &cert)).await?
+            }
+            Request::Listen => {
+                let passed = listening::pass(stream, allowed.port()?.open()?).await;
+                passed.map_err(|error| format!("the socket cannot be passed: {error}"))?;
+                true
+            }
+            Request::Webroot { root, token, text } => {
+                let listed = allowed.webroot(&root)?.clone();
+                let _turn = self.folder_turn(&listed).await;
+                at_place(&root, move || webroot::publish(&listed, &token, text)).await?
+            }
+            Request::Dns(change) => {
+                let hook = allowed.hook(&change.hook)?;
+                // Many hooks read a whole record or zone and write it back, so two at once would lose a value.
+                let _turn = self.turn(format!("dns {}", change.hook)).await;
+                if change.is_added && has_hung_up(stream) {
+                    return Err(format!("dns.{}: the agent that asked is gone", change.hook));
+                }
+                hook.change(&change).await?
+            }
+            Request::Power { order, place } => {
+                let site = self.engine(Wish::Power, order.source, place).await?;
+                return Ok(Answer::Taken(guests::power(&site, &order).await));
+            }
+            Request::Guests { .. } => {
+                return Err("a list of guests has more than one answer".to_owned());
+            }
+        };
+        Ok(Answer::Done { changed })
+    }
+
+    /// An engine, if the file lists it now.
+    async fn engine(
+        &self,
+        wish: Wish,
+        source: Source,
+        place: Option<PathBuf>,
+    ) -> Result<Site, String> {
+        let file = self.file.clone();
+        let site =
+            spawn_blocking(move || Allowed::read(&file)?.engine(wish, source, place.as_deref()));
+        site.await.map_err(|error| error.to_string())?
+    }
+
+    /// Makes a file say something, if the command that judges it agrees. Answers with whether it was another one.
+    async fn write(
+        &self,
+        allowed: &Allowed,
+        file: NewFile,
+        stream: &UnixStream,
+    ) -> Result<bool, String> {
+        let check = file.check.clone();
+        let check = check
+            .as_ref()
+            .map(|name| Ok::<_, String>((name, allowed.command(name)?)))
+            .transpose()?;
+        let has_secrets = file.has_secrets;
+        let (draft, _turn) = self.draft(allowed, file).await?;
+        // A process that was killed may have left a new file in its place that was not judged yet.
+        on_disk(&draft, Draft::bring_back).await?;
+        if has_hung_up(stream) {
+            return Err(format!("{}: the agent that asked is gone", draft.path().display()));
+        }
+        if !on_disk(&draft, Draft::differs).await? {
+            return Ok(false);
+        }
+        on_disk(&draft, Draft::prepare).await?;
+        let with = With { has_secrets, ..With::default() };
+        let place = draft.path().display();
+        let refused = |why| format!("{place} stays as it was: {why}");
+        match check {
+            None => on_disk(&draft, Draft::take).await?,
+            Some((name, command)) if judges_beforehand(command) => {
+                match run(name, command, With { file: Some(&draft.candidate()), ..with }).await {
+                    Ok(_) => on_disk(&draft, Draft::take).await?,
+                    Err(why) => {
+                        on_disk(&draft, Draft::discard).await?;
+                        return Err(refused(why));
+                    }
+                }
+            }
+            Some((name, command)) => {
+                on_disk(&draft, Draft::keep_last).await?;
+                on_disk(&draft, Draft::take).await?;
+                if let Err(why) = run(name, command, with).await {
+                    on_disk(&draft, Draft::bring_back).await?;
+                    return Err(refused(why));
+                }
+                on_disk(&draft, Draft::forget_last).await?;
+            }
+        }
+        info!("wrote {place}");
+        Ok(true)
+    }
+
+    /// A file with its place, for as long as nobody else writes in its folder.
+    async fn draft(&self, allowed: &Allowed, file: NewFile) -> Result<(Arc<Draft>, Turn), String> {
+        let folder = allowed.folder(&file.path, file.has_secrets)?.path.clone();
+        check_plain(&file.path)?;
+        let forbidden = if file.has_secrets { !0o770 } else { !0o777 };
+        if file.mode & forbidden != 0 {
+            return Err(format!(
+                "{} cannot have the mode {:04o}: no file gives the rights of its owner, and one with secrets is not \
+                 for all users",
+                file.path.display(),
+                file.mode
+            ));
+        }
+        let turn = self.folder_turn(&folder).await;
+        let path = file.path.clone();
+        let draft = spawn_blocking(move || Draft::new(&folder, file)).await;
+        let draft = draft.map_err(|error| error.to_string())?;
+        Ok((Arc::new(draft.map_err(|error| format!("{}: {error}", path.display()))?), turn))
+    }
+
+    async fn folder_turn(&self, folder: &Path) -> Turn {
+        self.turn(format!("folder {}", folder.display())).await
+    }
+
+    async fn storage_turn(&self, path: &str, stream: &UnixStream) -> Result<Turn, String> {
+        match timeout(STORAGE_TURN_MAX, self.turn(format!("storage {path}"))).await {
+            Ok(_) if has_hung_up(stream) => Err(format!("{path}: the agent that asked is gone")),
+            Ok(turn) => Ok(turn),
+            Err(_) => Err(format!("{path} does not answer")),
+        }
+    }
+
+    /// Waits until nobody else has this turn.
+    async fn turn(&self, of: String) -> Turn {
+        let turn = self
+            .turns
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .entry(of)
+            .or_default()
+            .clone();
+        turn.lock_owned().await
+    }
+}
+
+type Turn = OwnedMutexGuard<()>;
+
+/// Whether the agent does not wait for the answer any more: then another one may ask for the same.
+fn has_hung_up(stream: &UnixStream) -> bool {
+    matches!(stream.try_read(&mut [0]), Ok(0))
+}
+
+/// Refuses a path that could not be a part of a command line or of the log.
+fn check_plain(path: &Path) -> Result<(), String> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@:".contains(c);
+    if !path.to_str().is_some_and(|path| path.chars().all(is_plain)) {
+        let path = path.display();
+        return Err(format!("{path} has other characters than letters, digits and . _ - + @ :"));
+    }
+    Ok(())
+}
+
+/// Whether a command judges a new file before that takes its place.
+fn judges_beforehand(command: &Command) -> bool {
+    command.run.iter().any(|word| word.contains(running::FILE))
+}
+
+/// Takes a step where nothing else waits for the disk.
+async fn on_disk<T: Send + 'static>(
+    draft: &Arc<Draft>,
+    step: fn(&Draft) -> io::Result<T>,
+) -> Result<T, String> {
+    let own = draft.clone();
+    at_place(draft.path(), move || step(&own)).await
+}
+
+/// As [`on_disk`], for any step. Its error names the place.
+async fn at_place<T: Send + 'static>(
+    place: &Path,
+    step: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    let done = spawn_blocking(step).await.map_err(|error| error.to_string())?;
+    done.map_err(|error| format!("{}: {error}", place.display()))
+}
+
+/// Reads a request of somebody who may ask: root, or the user to whom the socket belongs.
+async fn read(stream: &mut UnixStream) -> Result<Request, String> {
+    let caller = stream.peer_cred().map_err(|error| error.to_string())?.uid();
+    let own = rustix::process::geteuid().as_raw();
+    let address = stream.local_addr().ok();
+    let socket = address.as_ref().and_then(|address| address.as_pathname()).map(fs::metadata);
+    let agent = socket.and_then(Result::ok).map(|socket| socket.uid());
+    if caller != 0 && caller != own && Some(caller) != agent {
+        return Err(format!("the user {caller} is not the agent's"));
+    }
+    let mut line = Vec::new();
+    let mut reader = BufReader::new(stream).take(REQUEST_BYTES_MAX + 1);
+    match timeout(ARRIVAL_MAX, reader.read_until(b'\n', &mut line)).await {
+        Ok(Ok(_)) if line.len() as u64 > REQUEST_BYTES_MAX => {
+            Err(format!("the request is longer than {REQUEST_BYTES_MAX} bytes"))
+        }
+        Ok(Ok(_)) => serde_json::from_slice(&line)
+            .map_err(|error| format!("the request makes no sense: {error}")),
+        Ok(Err(error)) => Err(format!("the request did not arrive: {error}")),
+        Err(_) => Err(format!("the request did not arrive within {} s", ARRIVAL_MAX.as_secs())),
+    }
+}

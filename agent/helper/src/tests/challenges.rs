@@ -1,0 +1,148 @@
+//! The port of http-01, webroots and DNS hooks.
+
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, TcpStream};
+use std::os::unix::fs::symlink;
+use std::path::Path;
+
+use futures_util::future::join_all;
+use peerage_model::hands::{DnsChange, Request};
+
+use super::{Host, assert_refused};
+
+const HOOK: &str = "[dns.own]\nvariables = ['KEY']\nrun = ['sh', '~/hook']\n";
+
+#[tokio::test]
+async fn the_agent_gets_the_port_if_root_allows_it_and_it_is_free() {
+    let host = Host::listing("");
+    assert_refused(host.hands.listen().await, "[http-01]");
+    host.write("hands.toml", "[http-01]\nlisten = '[::]:0'");
+    let listener = host.hands.listen().await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    assert_eq!(listener.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
+    TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
+    host.write("hands.toml", &format!("[http-01]\nlisten = '[::]:{port}'"));
+    assert_refused(host.hands.listen().await, "webroot or proxy");
+}
+
+#[tokio::test]
+async fn a_listed_webroot_takes_answers_and_nothing_else() {
+    let host = Host::listing("[webroot]\nfolders = ['~/www', '~/linked']");
+    host.write("www/index.html", "");
+    host.write("linked/index.html", "");
+    symlink("../www/.well-known", host.path("linked/.well-known")).unwrap();
+    let ask = async |root: &str, token: &str, text: Option<&str>| {
+        let (root, token, text) = (host.path(root), token.into(), text.map(Into::into));
+        host.hands.ask(&Request::Webroot { root, token, text }).await
+    };
+    assert_eq!(ask("www", "t", None).await, Ok(false));
+    assert_eq!(ask("www", "t", Some("t.k")).await, Ok(true));
+    assert_eq!(ask("www", "t", Some("t.k")).await, Ok(false));
+    let file = "www/.well-known/acme-challenge/t";
+    assert_eq!((host.read(file).as_str(), host.mode(file)), ("t.k", 0o644));
+    assert_refused(ask("other", "t", Some("t.k")).await, "allows no webroot");
+    assert_refused(ask("linked", "t", None).await, "no link is followed");
+    assert_refused(ask("www", "../../index.html", None).await, "letters");
+    assert_refused(ask("www", "t", Some("<script>")).await, "letters");
+    assert_eq!(ask("www", "t", None).await, Ok(true));
+    assert!(host.names("www/.well-known/acme-challenge").is_empty());
+}
+
+#[tokio::test]
+async fn each_style_calls_its_hook_as_its_own_client_does() {
+    for (style, add, remove, rest) in [
+        ("'peerage'", "add", "remove", "_acme-challenge.alias.example v"),
+        ("'lego'", "present", "cleanup", "_acme-challenge.alias.example. v"),
+        ("'certbot'\ncleanup = ['sh', '~/hook', 'clean']", "", "clean", "alias.example v"),
+        ("'dehydrated'", "deploy_challenge", "clean_challenge", "alias.example t v"),
+        ("'mod_md'", "setup", "teardown", "alias.example v"),
+    ] {
+        let host = Host::listing(&format!("{HOOK}style = {style}"));
+        host.write("hook", "echo \"$*\" $CERTBOT_DOMAIN $CERTBOT_VALIDATION $KEY >>~/calls");
+        host.add_and_remove().await;
+        assert_eq!(host.read("calls"), format!("{add} {rest} hunter2\n{remove} {rest} hunter2\n"));
+    }
+}
+
+#[tokio::test]
+async fn a_provider_of_acme_sh_has_its_library_and_saves_no_credentials() {
+    let list = "[dns.own]\nstyle = 'acme.sh'\nrun = ['~/dns_xx.sh']\nlibrary = '~/acme.sh'\nvariables = ['KEY']";
+    let host = Host::listing(list);
+    host.write(
+        "acme.sh",
+        "_post() { echo $* >>~/calls; }; _saveaccountconf() { _post saved; }; \"$@\"",
+    );
+    host.write(
+        "dns_xx.sh",
+        "dns_xx_add() { _saveaccountconf KEY $KEY && _post add $* $KEY; }
+         dns_xx_rm() { _post rm $*; printf %s $HOME >~/home; }",
+    );
+    host.add_and_remove().await;
+    let fqdn = change().fqdn;
+    assert_eq!(host.read("calls"), format!("add {fqdn} v hunter2\nrm {fqdn} v\n"));
+    assert!(!Path::new(&host.read("home")).exists());
+}
+
+#[tokio::test]
+async fn a_hook_gets_only_what_root_lists_and_tells_no_secret() {
+    let host = Host::listing(HOOK);
+    host.write("hook", "echo denied $KEY; exit 1");
+    let unlisted = [("BASH_ENV".to_owned(), "hunter2".to_owned())].into();
+    for (change, words) in [
+        (DnsChange { hook: "other".into(), ..change() }, "[dns.other]"),
+        (DnsChange { environment: unlisted, ..change() }, "no variable BASH_ENV"),
+        (DnsChange { fqdn: "$(id)".into(), ..change() }, "only domains"),
+        (DnsChange { environment: [].into(), ..change() }, "denied"),
+        (change(), "output is hidden"),
+    ] {
+        assert_refused(host.dns(change).await, words);
+    }
+    for (list, words) in [
+        (HOOK.replace("KEY", "LD_PRELOAD"), "no variable that settings may set"),
+        (format!("{HOOK}cleanup = ['true']"), "only the style certbot"),
+        (format!("{HOOK}style = 'certbot'\ncleanup = []"), "names no program"),
+        (format!("{HOOK}style = 'acme.sh'"), "one file of dnsapi"),
+    ] {
+        host.write("hands.toml", &list);
+        assert_refused(host.dns(change()).await, words);
+    }
+}
+
+#[tokio::test]
+async fn a_hook_that_hangs_is_killed() {
+    let host = Host::listing(&format!("{HOOK}timeout = 2"));
+    host.write("hook", "printf %s $$ >~/pid; sleep 600");
+    assert_refused(host.dns(change()).await, "took longer than 2 s");
+    assert!(!Path::new("/proc").join(host.read("pid")).exists());
+}
+
+#[tokio::test]
+async fn calls_of_one_hook_never_overlap() {
+    let host = Host::listing(HOOK);
+    host.write("hook", "mkdir ~/alone && rmdir ~/alone");
+    assert_eq!(join_all((0..32).map(|_| host.dns(change()))).await, vec![Ok(true); 32]);
+}
+
+fn change() -> DnsChange {
+    DnsChange {
+        hook: "own".into(),
+        is_added: true,
+        domain: "a.example".into(),
+        fqdn: "_acme-challenge.alias.example".into(),
+        token: "t".into(),
+        value: "v".into(),
+        environment: [("KEY".to_owned(), "hunter2".to_owned())].into(),
+    }
+}
+
+impl Host {
+    async fn dns(&self, change: DnsChange) -> Result<bool, String> {
+        self.hands.ask(&Request::Dns(change)).await
+    }
+
+    async fn add_and_remove(&self) {
+        for is_added in [true, false] {
+            assert_eq!(self.dns(DnsChange { is_added, ..change() }).await, Ok(true));
+        }
+    }
+}

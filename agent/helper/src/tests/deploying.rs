@@ -1,0 +1,135 @@
+//! The files of certificates.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt, symlink};
+
+use futures_util::future::join_all;
+use peerage_model::hands::{CertFiles, Request};
+
+use super::{Host, assert_refused};
+
+const LIST: &str = "[[folder]]\npath = '~/'\nsecrets = true\n[[folder]]\npath = '~/open'";
+
+#[tokio::test]
+async fn a_certificate_becomes_five_files_once_and_the_one_before_it_stays() {
+    let host = Host::listing(LIST);
+    let (leaf, issuer) = (host.cert("0a"), host.cert("ff").chain);
+    let cert = CertFiles { chain: format!("{}\n{issuer}", leaf.chain), ..leaf.clone() };
+    assert_eq!(host.deploy(&cert).await, Ok(true));
+    assert_eq!(host.deploy(&cert).await, Ok(false));
+    for (name, text, mode) in [
+        ("cert", &leaf.chain, 0o644),
+        ("chain", &issuer, 0o644),
+        ("fullchain", &cert.chain, 0o644),
+        ("privkey", &cert.key, 0o600),
+        ("combined", &format!("{}{}", cert.chain, cert.key), 0o600),
+    ] {
+        let file = format!("web/current/{name}.pem");
+        assert_eq!((&host.read(&file), host.mode(&file)), (text, mode), "{name}");
+    }
+    for serial in ["0b", "0c"] {
+        assert_eq!(host.deploy(&host.cert(serial)).await, Ok(true));
+    }
+    assert_eq!(host.names("web"), ["current", "peerage-2-0b", "peerage-3-0c"]);
+}
+
+#[tokio::test]
+async fn files_that_were_tampered_with_are_replaced_and_not_kept() {
+    let host = Host::listing(LIST);
+    let (cert, key) = (host.cert("0b"), "web/current/privkey.pem");
+    host.deploy(&host.cert("0a")).await.unwrap();
+    host.deploy(&cert).await.unwrap();
+    let open = |name: &str| fs::set_permissions(host.path(name), Permissions::from_mode(0o777));
+    let tamperings: [&dyn Fn() -> std::io::Result<()>; 6] = [
+        &|| fs::write(host.path(key), "other"),
+        &|| open(key),
+        &|| open("web/current"),
+        &|| fs::remove_file(host.path(key)).and(symlink(host.path("hands.toml"), host.path(key))),
+        &|| fs::remove_dir_all(host.path("web/current").canonicalize()?),
+        &|| fs::remove_file(host.path("web/current")),
+    ];
+    for tamper in tamperings {
+        tamper().unwrap();
+        assert_eq!(host.deploy(&cert).await, Ok(true));
+        assert_eq!((host.read(key), host.mode(key)), (cert.key.clone(), 0o600));
+        let names = host.names("web");
+        assert!(names.len() == 3 && names[1] == "peerage-1-0a", "{names:?}");
+    }
+}
+
+#[tokio::test]
+async fn what_a_killed_process_left_is_cleared_and_files_of_others_stay() {
+    let host = Host::listing(LIST);
+    host.deploy(&host.cert("0a")).await.unwrap();
+    for left in [".peerage-new/privkey.pem", "peerage-2-0b/privkey.pem", "peerage-0-09/notes"] {
+        host.write(&format!("web/{left}"), "left");
+    }
+    symlink("peerage-2-0b", host.path("web/.peerage-link")).unwrap();
+    assert_eq!(host.deploy(&host.cert("0c")).await, Ok(true));
+    assert_eq!(host.names("web"), ["current", "peerage-0-09", "peerage-1-0a", "peerage-2-0c"]);
+}
+
+#[tokio::test]
+async fn a_foreign_folder_or_link_is_moved_aside_only_with_adopt() {
+    let host = Host::listing(LIST);
+    let cert = host.cert("0a");
+    host.write("web/current/privkey.pem", "theirs");
+    for aside in ["current.before-peerage-1", "current.before-peerage-2"] {
+        assert_refused(host.deploy(&cert).await, "adopt=true");
+        assert_eq!(host.deploy(&CertFiles { adopt: true, ..cert.clone() }).await, Ok(true));
+        assert_eq!(host.read(&format!("web/{aside}/privkey.pem")), "theirs");
+        assert_eq!(host.read("web/current/privkey.pem"), cert.key);
+        fs::remove_file(host.path("web/current")).unwrap();
+        symlink(aside, host.path("web/current")).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn an_unfit_request_leaves_the_certificate_in_force() {
+    let host = Host::listing(LIST);
+    host.deploy(&host.cert("0a")).await.unwrap();
+    symlink("web", host.path("link")).unwrap();
+    let new = host.cert("0b");
+    let at = |folder| CertFiles { folder: host.path(folder), ..new.clone() };
+    for (cert, words) in [
+        (at("/elsewhere"), "allows no file"),
+        (at("open"), "allows no secrets"),
+        (at("web/../open"), "no plain path"),
+        (at("link"), "no link is followed"),
+        (CertFiles { serial: "../a".into(), ..new.clone() }, "hex digits"),
+        (CertFiles { mode: 0o644, ..new.clone() }, "mode 0644"),
+        (CertFiles { owner: Some("no-such-user".into()), ..new.clone() }, "has no user"),
+        (CertFiles { key: host.cert("0c").key, ..new.clone() }, "does not belong"),
+        (CertFiles { key: "hunter2".into(), ..new.clone() }, "no PEM"),
+        (CertFiles { chain: new.chain.clone() + &new.key, ..new.clone() }, "holds a private key"),
+    ] {
+        assert_refused(host.deploy(&cert).await, words);
+        assert_eq!(host.names("web"), ["current", "peerage-1-0a"]);
+    }
+}
+
+#[tokio::test]
+async fn thirty_two_requests_at_once_take_turns() {
+    let host = Host::listing(LIST);
+    let certs: Vec<_> = (0..32).map(|serial| host.cert(&format!("{serial:02x}"))).collect();
+    assert_eq!(join_all(certs.iter().map(|cert| host.deploy(cert))).await, vec![Ok(true); 32]);
+    assert_eq!(host.names("web").len(), 3);
+}
+
+impl Host {
+    fn cert(&self, serial: &str) -> CertFiles {
+        let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
+        CertFiles {
+            folder: self.path("web"),
+            serial: serial.to_owned(),
+            key: made.signing_key.serialize_pem(),
+            chain: made.cert.pem(),
+            mode: 0o600,
+            ..CertFiles::default()
+        }
+    }
+
+    async fn deploy(&self, cert: &CertFiles) -> Result<bool, String> {
+        self.hands.ask(&Request::Deploy(cert.clone())).await
+    }
+}

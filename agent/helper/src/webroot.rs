@@ -1,0 +1,54 @@
+//! Answers to http-01, as files that a web server of the host serves.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use peerage_model::hands::{NewFile, check_webroot_file};
+use serde::Deserialize;
+use tracing::info;
+
+use super::folders;
+use super::writing::Draft;
+
+/// Where the answers lie in a webroot (RFC 8555, section 8.3).
+const CHALLENGES: &str = ".well-known/acme-challenge";
+
+/// The table `[webroot]`.
+#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Webroots {
+    pub(super) folders: Vec<PathBuf>,
+}
+
+/// Writes the answer to a token, or without a text removes it. Answers with whether anything changed.
+///
+/// # Errors
+/// The token or the text is unfit, a link is in the way, or the folder is full.
+pub(super) fn publish(root: &Path, token: &str, text: Option<String>) -> io::Result<bool> {
+    check_webroot_file(token, text.as_deref()).map_err(io::Error::other)?;
+    let folder = match folders::descend(folders::find(root)?, Path::new(CHALLENGES), text.is_some())
+    {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && text.is_none() => {
+            return Ok(false);
+        }
+        place => folders::open(place?)?,
+    };
+    let path = root.join(CHALLENGES).join(token);
+    let Some(text) = text else {
+        let was_there = folders::unlink(&folder, token)?;
+        if was_there {
+            info!("removed {}", path.display());
+        }
+        return Ok(was_there);
+    };
+    let draft = Draft::within(&folder, NewFile { path, text, mode: 0o644, ..NewFile::default() })?;
+    if !draft.differs()? {
+        return Ok(false);
+    }
+    // The listing fails for a crowded folder, so the agent cannot fill the disk with answers.
+    folders::names(&folder)?;
+    draft.prepare()?;
+    draft.take()?;
+    info!("wrote {}", draft.path().display());
+    Ok(true)
+}

@@ -1,0 +1,123 @@
+//! Where the configuration lets the agent listen.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::str::FromStr;
+
+use peerage_types::links::{LinkError, is_reserved};
+
+/// The UDP port of the mesh.
+const PORT: u16 = 4747;
+
+/// Where the agent listens for other nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Listen {
+    /// On all addresses: by one socket for IPv6 and IPv4, or for IPv4 alone where the host has no
+    /// IPv6.
+    Default,
+    /// On this address and no other.
+    At(SocketAddr),
+}
+
+impl Listen {
+    /// How the default is written.
+    pub const DEFAULT: &str = "[::]:4747";
+
+    /// What to try to bind, in this order. `[::]` is meant for IPv4 too.
+    pub fn candidates(self) -> Vec<SocketAddr> {
+        match self {
+            Self::Default => vec![
+                SocketAddr::from((Ipv6Addr::UNSPECIFIED, PORT)),
+                SocketAddr::from((Ipv4Addr::UNSPECIFIED, PORT)),
+            ],
+            Self::At(address) => vec![address],
+        }
+    }
+}
+
+impl FromStr for Listen {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let address: SocketAddr = text.parse().map_err(|_| {
+            format!("ADDRESS:PORT such as 0.0.0.0:{PORT} or [::]:{PORT} was expected, not {text:?}")
+        })?;
+        if is_reserved(address.ip()) {
+            return Err(LinkError::Reserved(text.to_owned()).to_string());
+        }
+        Ok(Self::At(address))
+    }
+}
+
+/// Where the agent serves its pages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WebListen {
+    /// Beside the mesh: at its address, on the next port.
+    BesideMesh,
+    /// On this TCP address.
+    At(SocketAddr),
+    /// Nowhere.
+    Off,
+}
+
+impl WebListen {
+    /// How the default is written.
+    pub const DEFAULT: &str = "auto";
+
+    /// The TCP address, beside a mesh that listens at `mesh`, and was to listen at `listen`. Where the
+    /// mesh may take any port, the pages may, too.
+    pub fn address(self, listen: Listen, mesh: SocketAddr) -> Option<SocketAddr> {
+        match self {
+            Self::Off => None,
+            Self::At(address) => Some(address),
+            Self::BesideMesh => {
+                let is_any = matches!(listen, Listen::At(address) if address.port() == 0);
+                let port = if is_any { 0 } else { mesh.port().checked_add(1).unwrap_or(0) };
+                Some((mesh.ip(), port).into())
+            }
+        }
+    }
+}
+
+impl FromStr for WebListen {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "off" => Ok(Self::Off),
+            Self::DEFAULT => Ok(Self::BesideMesh),
+            _ => text.parse().map(Self::At).map_err(|_| {
+                format!(
+                    "ADDRESS:PORT such as [::]:{}, auto or off was expected, not {text:?}",
+                    PORT + 1
+                )
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_falls_back_to_ipv4() {
+        assert_eq!(Listen::Default.candidates()[0].to_string(), Listen::DEFAULT);
+        assert_eq!(Listen::Default.candidates()[1].to_string(), "0.0.0.0:4747");
+        assert!("4747".parse::<Listen>().is_err());
+        assert!("240.0.0.1:4747".parse::<Listen>().unwrap_err().contains("240.0.0.0/4"));
+    }
+
+    #[test]
+    fn the_pages_are_beside_the_mesh_unless_said_otherwise() {
+        let at = |web: &str, listen: Listen, mesh: &str| {
+            let address = web.parse::<WebListen>().unwrap().address(listen, mesh.parse().unwrap());
+            address.map(|address| address.to_string())
+        };
+        assert_eq!(at("auto", Listen::Default, "0.0.0.0:4747").as_deref(), Some("0.0.0.0:4748"));
+        let any = Listen::At("127.0.0.1:0".parse().unwrap());
+        assert_eq!(at("auto", any, "127.0.0.1:40123").as_deref(), Some("127.0.0.1:0"));
+        assert_eq!(at("[::1]:443", Listen::Default, "[::]:4747").as_deref(), Some("[::1]:443"));
+        assert_eq!(at("off", Listen::Default, "[::]:4747"), None);
+        assert!("4748".parse::<WebListen>().is_err());
+    }
+}

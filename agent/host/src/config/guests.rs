@@ -1,0 +1,33 @@
+//! The table `[guests]`: where the engines are that are not to be looked for.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use figment::value::Value;
+use peerage_model::guests::Engine;
+
+/// What turns one engine off, or all.
+const OFF: &str = "off";
+
+/// The place of each engine that is named; `None` for one that is off.
+pub(super) fn read(value: Option<Value>) -> Result<BTreeMap<Engine, Option<PathBuf>>, String> {
+    let place = |(name, value): (String, Value)| {
+        let engine: Engine = name.parse()?;
+        match value.as_str() {
+            Some(OFF) => Ok((engine, None)),
+            _ if engine == Engine::Qemu => {
+                Err(format!("qemu has no socket: it can only be \"{OFF}\""))
+            }
+            Some(path) if path.starts_with('/') => Ok((engine, Some(path.into()))),
+            _ => Err(format!("{name} takes a path that begins with /, or \"{OFF}\"")),
+        }
+    };
+    match value {
+        None => Ok(BTreeMap::new()),
+        Some(Value::Dict(_, table)) => table.into_iter().map(place).collect(),
+        Some(value) if value.as_str() == Some(OFF) => {
+            Ok(Engine::ALL.map(|engine| (engine, None)).into())
+        }
+        Some(_) => Err(format!("it is a table of engines, or \"{OFF}\" for all")),
+    }
+}

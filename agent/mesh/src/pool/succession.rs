@@ -1,0 +1,137 @@
+//! Which connection with a node counts where there are several, and how the others end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_cluster::mesh::{Precedence, Present};
+use peerage_cluster::wire::CloseCode;
+use peerage_types::address::Address;
+use quinn::ConnectionError;
+use tokio::time::{Instant, sleep};
+
+use super::Pool;
+use crate::peer::Peer;
+use crate::peer::report::{DisconnectReason, Event};
+use crate::peer::router::deliver;
+
+/// A superseded connection stays open until nothing came on it for this long, so that what is under
+/// way on it arrives; and this long at most.
+const RETIREMENT: Duration = Duration::from_secs(1);
+const RETIREMENT_MAX: Duration = Duration::from_secs(15);
+
+impl Pool {
+    /// Takes in a connection that passed the hello, and settles which one counts if there are two.
+    pub(crate) fn install(self: &Arc<Self>, new: Peer) {
+        let new = Arc::new(new);
+        let mut table = self.write();
+        if table.stopped {
+            return new.close(CloseCode::Shutdown, "the agent stops");
+        }
+        self.counters.connections.add(1);
+        let old = table.peers.get(&new.id).cloned();
+        let present = old.as_ref().map(|old| Present {
+            standing: old.standing(self.own),
+            age: old.since.elapsed(),
+            is_doubted: old.is_doubted(),
+        });
+        let precedence = table.routes.install(new.id, new.standing(self.own), present);
+        let is_new = precedence.is_none_or(Precedence::new_counts);
+        let current = old.clone().filter(|_| !is_new).unwrap_or_else(|| new.clone());
+        table.peers.insert(new.id, current.clone());
+        if precedence != Some(Precedence::Stale) {
+            let known = |addresses: &[Address]| self.dialler.names.known(addresses);
+            let roster = self.addresses.of(new.id);
+            table.routes.hear(new.id, &new.hello.addresses, roster, new.condition(), known);
+        }
+        table.errors.remove(&new.id);
+        let (dial, path) = (table.dials.remove(&new.id), new.path());
+
+        let (peer, hello) = (new.id, new.hello.clone());
+        match (precedence, old) {
+            (None, _) | (_, None) => {
+                // It may be that nobody listens to events.
+                let _ = self.events.send(Event::Connected { peer, hello });
+            }
+            (Some(Precedence::Restart), Some(old)) => {
+                old.close(CloseCode::Replaced, "the peer restarted");
+                let reason = DisconnectReason::Reset;
+                let _ = self.events.send(Event::Disconnected { peer, reason });
+                let _ = self.events.send(Event::Connected { peer, hello });
+            }
+            (Some(Precedence::Better), Some(old)) => {
+                let (from, lossy) = (old.path(), old.is_doubted() || old.bulk.is_held());
+                if lossy || from != path {
+                    let _ = self.events.send(Event::Moved { peer, from, to: path, lossy });
+                }
+                self.retire(old);
+            }
+            (Some(Precedence::Worse), Some(_)) => self.retire(new.clone()),
+            (Some(Precedence::Stale), Some(_)) => {
+                new.close(CloseCode::Replaced, "of an earlier start of this node");
+            }
+        }
+        if let Some(dial) = dial {
+            dial.deliver(&current);
+            self.expect_answer(&current);
+        }
+        if is_new {
+            self.tend_in(&mut table, peer);
+        }
+        drop(table);
+        tracing::debug!(
+            peer = %peer.short(), dialled = new.dialled, boot = new.hello.boot, %path, ?precedence,
+            "connected"
+        );
+        let pool = self.clone();
+        tokio::spawn(async move {
+            let (router, counters) = (pool.router.clone(), pool.counters.clone());
+            let error = deliver(new.connection.clone(), new.id, router, counters).await;
+            pool.lost(&new, &error);
+        });
+    }
+
+    /// Closes a superseded connection when what is under way on it has had time to arrive, or when
+    /// the peer lost the other one, too.
+    fn retire(self: &Arc<Self>, peer: Arc<Peer>) {
+        self.counters.duplicates.add(1);
+        let pool = self.clone();
+        tokio::spawn(async move {
+            let until = Instant::now() + RETIREMENT_MAX;
+            loop {
+                let received = || peer.connection.stats().udp_rx.datagrams;
+                let before = received();
+                sleep(RETIREMENT).await;
+                let is_done = received() == before && peer.outbox_bytes() == 0;
+                if is_done
+                    || peer.is_doubted()
+                    || Instant::now() > until
+                    || pool.peer(peer.id).is_none()
+                {
+                    break;
+                }
+            }
+            peer.close(CloseCode::Duplicate, "the two nodes have another connection");
+        });
+    }
+
+    fn lost(self: &Arc<Self>, peer: &Arc<Peer>, error: &ConnectionError) {
+        let stats = peer.connection.stats();
+        self.counters.bytes_in.add(stats.udp_rx.bytes);
+        self.counters.bytes_out.add(stats.udp_tx.bytes);
+        let reason = peer.reason(error);
+        let mut table = self.write();
+        let counted = table.peers.get(&peer.id).is_some_and(|current| Arc::ptr_eq(current, peer));
+        if !counted {
+            return;
+        }
+        table.peers.remove(&peer.id);
+        tracing::debug!(peer = %peer.id.short(), %reason, "disconnected");
+        let restarted = reason == DisconnectReason::Reset;
+        let _ = self.events.send(Event::Disconnected { peer: peer.id, reason });
+        if restarted {
+            // A reset comes from an agent that is up again, so it is dialled at once. If that
+            // fails, whoever needs the peer dials it later.
+            let _ = self.dial_in(&mut table, peer.id, true);
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! Letting a node in, on the side of the member that is asked.
+//!
+//! The rules are in [`peerage_cluster::admission`]; here is what they need to know of the world: how
+//! often other members used an invitation, and whether the joiner can be dialled back. Nothing is
+//! written before the joiner says that it is ready.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use peerage_base::repeats::Lines;
+use peerage_base::resolver::Resolver;
+use peerage_cluster::admission::exchange::{JoinerFrame, MemberFrame, wait_for_joiners};
+use peerage_cluster::admission::refusal::Refusal;
+use peerage_cluster::admission::verdict::Judged;
+use peerage_cluster::door::Source;
+use peerage_cluster::roster::{JOIN_DOOR, Roster, member_path};
+use peerage_crdt::sync::{Seen, chunks, floor_parts};
+use peerage_crdt::{Actor, Holdings, Replica};
+use peerage_host::clock::Clock;
+use peerage_mesh::JoinDoor;
+use peerage_model::access::Access;
+use peerage_types::address::Address;
+use peerage_types::id::{DataCenterId, NodeId};
+use quinn::{Connection, RecvStream, SendStream};
+use tokio::time::timeout;
+use tracing::info;
+
+use super::dialling_back::reach;
+use super::exchange::{AdmissionError, FRAME_TIMEOUT, first_request, in_time, read, refuse, write};
+use super::judging::{Asks, Bench};
+use super::pending::{Forgotten, Pending};
+use super::surroundings::Surroundings;
+use crate::replica::{ReplicaHandle, Untransacted, Views};
+
+/// The member that admits.
+pub struct Admitter<S> {
+    /// This node.
+    pub me: NodeId,
+    /// Its Data Center.
+    pub datacenter: DataCenterId,
+    /// Its replica.
+    pub replica: ReplicaHandle,
+    /// The mesh.
+    pub surroundings: Arc<S>,
+    /// Resolves names to IP addresses.
+    pub names: Resolver,
+    /// The admissions under way here or asked about here.
+    pub pending: Arc<Pending>,
+    /// What was logged about joiners that were not admitted.
+    pub refusals: Arc<Refusals>,
+    /// The time.
+    pub clock: Clock,
+}
+
+/// Lines about joiners that were not admitted: from where, and why.
+pub type Refusals = Lines<(Source, &'static str)>;
+
+/// Why an admission stopped: `Refused` is told to the joiner, `Failed` is not.
+enum Stop {
+    Refused(Refusal),
+    Failed(AdmissionError),
+}
+
+impl From<Refusal> for Stop {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+impl<E: Into<AdmissionError>> From<E> for Stop {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+impl<S: Surroundings> Admitter<S> {
+    /// Serves one joiner to its admission or refusal.
+    ///
+    /// # Errors
+    /// [`AdmissionError`], where even a refusal could not be told.
+    pub async fn serve(
+        &self,
+        connection: &Connection,
+        joiner: NodeId,
+        at_door: JoinDoor,
+    ) -> Result<(), AdmissionError> {
+        let (mut send, mut recv) = in_time(connection.accept_bi()).await??;
+        let (request, binding) = match first_request(connection, &mut recv).await? {
+            Ok(request) => request,
+            Err(refusal) => return refuse(&mut send, refusal).await,
+        };
+        let Some(_served) = self.pending.serve(joiner, connection.remote_address()) else {
+            let cause = "another host with this node's key is just being let in".to_owned();
+            return refuse(&mut send, Refusal::Busy(cause)).await;
+        };
+        let asks = Asks { request, joiner, binding, remote: connection.remote_address() };
+        if asks.request.only_looks {
+            return match self.would_admit(&asks, at_door).await {
+                Ok(member) => {
+                    write(&mut send, &MemberFrame::Welcome { member }).await?;
+                    let _ = send.finish();
+                    let _ = timeout(FRAME_TIMEOUT, connection.closed()).await;
+                    Ok(())
+                }
+                Err(refusal) => refuse(&mut send, refusal).await,
+            };
+        }
+        match self.admit(connection, &mut send, &mut recv, &asks, at_door).await {
+            Ok(judged) => {
+                info!(name = %judged.name, node = %joiner.short(), "admitted");
+                // The joiner closes once it has the last frame on disk.
+                let _ = timeout(FRAME_TIMEOUT, connection.closed()).await;
+                Ok(())
+            }
+            Err(Stop::Refused(refusal)) => {
+                let source = Source::from(connection.remote_address().ip());
+                if let Some(repeated) = self.refusals.come((source, refusal.code())) {
+                    let (name, node) = (&asks.request.name, joiner.short());
+                    info!(name, %node, cause = %refusal, "not admitted{repeated}");
+                }
+                refuse(&mut send, refusal).await
+            }
+            Err(Stop::Failed(error)) => Err(error),
+        }
+    }
+
+    /// Finds out whether this member would let a joiner in, as far as it knows by itself: nobody is told of
+    /// it, so that no other joiner waits. Returns the name of this member.
+    async fn would_admit(&self, asks: &Asks, at_door: JoinDoor) -> Result<String, Refusal> {
+        let judged = self.judge(asks)?;
+        let busy = || Refusal::Busy("as many nodes as can are being let in just now".to_owned());
+        let _turn = at_door.proven().await.ok_or_else(busy)?;
+        self.check_gone(&judged).await?;
+        self.check_reachable(asks).await?;
+        Ok(self.roster().name_of(&self.me))
+    }
+
+    async fn admit(
+        &self,
+        connection: &Connection,
+        send: &mut SendStream,
+        recv: &mut RecvStream,
+        asks: &Asks,
+        at_door: JoinDoor,
+    ) -> Result<Judged, Stop> {
+        let joiner = asks.joiner;
+        let judged = self.judge(asks)?;
+        let busy = || Refusal::Busy("as many nodes as can are being let in just now".to_owned());
+        let _turn = at_door.proven().await.ok_or_else(busy)?;
+        let _pending = Forgotten { pending: &self.pending, invite: judged.terms.invite, joiner };
+        if judged.already {
+            self.check_copy(joiner).await?;
+        } else {
+            self.check_uses(&judged.terms, joiner).await?;
+        }
+        self.check_gone(&judged).await?;
+        let seen = self.check_reachable(asks).await?;
+        let comes_alone = judged.terms.needs_asking(self.me);
+        let preparing = (!comes_alone).then(|| self.pending.together.prepare());
+        let member = self.roster().name_of(&self.me);
+        write(send, &MemberFrame::Welcome { member }).await?;
+        let given = |replica: &Replica| (replica.holdings(), replica.agreements());
+        let (Holdings { changes, vector, tallies, floor }, agreements) =
+            self.replica.read(given).await?;
+        for changes in chunks(&changes) {
+            write(send, &MemberFrame::Changes(changes)).await?;
+        }
+        for part in floor_parts(&floor) {
+            write(send, &MemberFrame::Floor(part)).await?;
+        }
+        write(send, &MemberFrame::Done(Seen { vector, tallies })).await?;
+        if read(recv).await? != JoinerFrame::Ready {
+            return Err(AdmissionError::Joiner("said something out of turn").into());
+        }
+        if let Some(preparing) = preparing {
+            preparing.ready(wait_for_joiners(self.roster().count())).await;
+            // The joiner may have given up meanwhile.
+            connection.close_reason().map_or(Ok(()), Err)?;
+        }
+        if !judged.already {
+            // Once more, right before the write: another member may have let someone in meanwhile.
+            self.check_uses(&judged.terms, joiner).await?;
+            self.check_gone(&judged).await?;
+        }
+        let judged = self.write_admission(judged, asks, &seen, agreements).await?;
+        // The joiner also gets the end of the member that it replaces, so that it sees that the
+        // name is its own.
+        let records = [Some(joiner), judged.replaces].map(|node| node.map(|id| member_path(&id)));
+        let admission = self.replica.read(move |replica| {
+            let documents = records.iter().flatten().filter_map(|path| replica.document(path));
+            let history = documents.flat_map(|document| document.history());
+            history.map(|(change, _)| change.clone()).collect::<Vec<_>>()
+        });
+        let changes = chunks(&admission.await?).flatten().collect();
+        write(send, &MemberFrame::Admitted(changes)).await?;
+        let _ = send.finish();
+        Ok(judged)
+    }
+
+    /// The members, as of now.
+    pub(super) fn roster(&self) -> Arc<Roster> {
+        self.replica.views().borrow().roster.clone()
+    }
+
+    fn judge(&self, asks: &Asks) -> Result<Judged, Refusal> {
+        self.bench().judge(&self.roster(), asks)
+    }
+
+    /// What a verdict needs beside the roster, as of now.
+    fn bench(&self) -> Bench {
+        Bench {
+            me: self.me,
+            datacenter: self.datacenter,
+            wall_ms: self.clock.now().wall_ms,
+            clock_off: self.surroundings.clock_off(),
+        }
+    }
+
+    /// Dials the joiner back. Answers at which addresses, beside those that it told, the joiner
+    /// answered.
+    async fn check_reachable(&self, asks: &Asks) -> Result<Vec<SocketAddr>, Refusal> {
+        let Asks { request, joiner, remote, .. } = asks;
+        let (surroundings, joiner) = (self.surroundings.clone(), *joiner);
+        let dial = move |address| {
+            let surroundings = surroundings.clone();
+            async move { surroundings.dial_back(joiner, address).await }
+        };
+        let reached = reach(&request.addresses, *remote, &self.names, dial).await;
+        let shown = |at: &Address| at.clone().canonical().to_string();
+        reached.map_err(|cause| Refusal::Unreachable {
+            member: self.roster().name_of(&self.me),
+            addresses: request.addresses.iter().map(shown).collect(),
+            cause,
+        })
+    }
+
+    /// Judges once more and writes, with nothing in between: so two joiners cannot take one name
+    /// here. `seen` are the addresses, beside those that it told, at which the joiner was reached.
+    /// `agreements` is what [`Replica::agreements`] was when the joiner was given what this node holds.
+    async fn write_admission(
+        &self,
+        judged: Judged,
+        asks: &Asks,
+        seen: &[SocketAddr],
+        agreements: u64,
+    ) -> Result<Judged, Stop> {
+        let (bench, asks, replaces) = (self.bench(), asks.clone(), judged.replaces);
+        let seen = seen.to_vec();
+        let actor = Actor { who: judged.terms.issuer_name.clone(), via: JOIN_DOOR.into() };
+        let decide = move |replica: &Replica, views: &Views| {
+            let judged = bench.judge(&views.roster, &asks)?;
+            if judged.replaces != replaces {
+                // Another member has the name now, and nobody has checked whether that one is gone.
+                return Err(Refusal::Busy("the name is just being given to another".into()));
+            }
+            if replica.agreements() != agreements {
+                // The joiner may lack what every member has just said to hold.
+                return Err(Refusal::Busy("the members have just agreed on what to forget".into()));
+            }
+            let mut edits = bench.admitting(&views.roster, &judged, &asks, &seen);
+            if let Some(replaced) = judged.replaces {
+                edits.extend(Access::handing_over(replica, replaced, asks.joiner));
+            }
+            Ok((judged, edits))
+        };
+        let written = self.replica.transact(actor, false, decide).await;
+        let (judged, _) = written.map_err(|why| match why {
+            Untransacted::Decided(refusal) => Stop::Refused(refusal),
+            Untransacted::Failed(failure) => Stop::Failed(AdmissionError::Own(failure)),
+        })?;
+        if let Some(replaced) = judged.replaces {
+            info!(name = %judged.name, old = %replaced.short(), "replaced");
+        }
+        Ok(judged)
+    }
+}

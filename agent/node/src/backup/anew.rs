@@ -1,0 +1,53 @@
+//! What a new Data Center takes over of a backup.
+
+use peerage_cluster::roster::{Roster, one_name};
+use peerage_crdt::{Document, Edit, Field, Path, SignedChange};
+use peerage_model::access::{Access, Touch};
+use peerage_types::id::NodeId;
+use peerage_types::sealing::is_sealed;
+use serde_json::Value;
+
+use super::Backup;
+
+/// What is to be written in the new Data Center.
+#[derive(Debug)]
+pub struct Anew {
+    /// The edits, each for another document.
+    pub edits: Vec<(Path, Edit)>,
+    /// What is left out beside members, invitations and tokens, in words.
+    pub left_out: Vec<String>,
+}
+
+impl Backup {
+    /// The settings as they show, and who may do what, for a new Data Center with this node as its only
+    /// member. The node has the place of the one that it was there, or else of the one that had its name.
+    pub fn anew(&self, me: NodeId, name: &str, touch: &Touch) -> Anew {
+        let shown = |(path, document): (&Path, &Document)| {
+            let fields = document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
+            (path.clone(), Edit { set: fields.collect(), ..Edit::default() })
+        };
+        let was = predecessor(&self.roster, me, name);
+        let takes_place = |node: &NodeId| (Some(*node) == was).then_some(me);
+        let access = Access::anew(&self.access, &self.roster, takes_place, touch);
+        let edits = self.replica.documents("").map(shown).chain(access.edits).collect();
+        let lost = self.replica.conflicts().map(|(path, conflicts)| {
+            let fields: Vec<&str> = conflicts.iter().map(|c| c.field.as_str()).collect();
+            let fields = fields.join(", ");
+            format!(
+                "{path}: the edits that lost in the conflict about {fields}; its history tells them"
+            )
+        });
+        let is_sealed = |(_, value, _): &(&Field, &Value, &SignedChange)| is_sealed(value);
+        let sealed = self.replica.documents("").flat_map(|(path, document)| {
+            let secrets = document.fields().filter(is_sealed);
+            secrets.map(move |(field, ..)| format!("{path}: the secret {field}; set it anew"))
+        });
+        let lost = lost.chain(sealed);
+        Anew { edits, left_out: access.left_out.into_iter().chain(lost).collect() }
+    }
+}
+
+fn predecessor(roster: &Roster, me: NodeId, name: &str) -> Option<NodeId> {
+    let by_name = || roster.current().find(|member| one_name(&member.name, name));
+    roster.member(&me).or_else(by_name).map(|member| member.id)
+}

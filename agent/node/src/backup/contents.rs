@@ -1,0 +1,39 @@
+//! What a backup holds, in the terms of the api.
+
+use peerage_api::backup::BackupContents;
+
+use super::Backup;
+
+impl Backup {
+    /// What it holds.
+    pub fn contents(&self) -> BackupContents {
+        let Self { file, replica, roster, access } = self;
+        let invitations = roster.invites().filter(|invite| !invite.revoked);
+        let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+        BackupContents {
+            datacenter: roster.datacenter_name.clone(),
+            datacenter_id: replica.datacenter().to_string(),
+            node: file.node.map(|node| roster.name_of(&node)).unwrap_or_default(),
+            node_id: file.node.map(|node| node.to_string()).unwrap_or_default(),
+            made: file.made.clone(),
+            identity: file.key.is_some(),
+            members: sorted(roster.current().map(|member| &*member.name)),
+            invitations: invitations.map(|invite| invite.id.to_string()).collect(),
+            users: sorted(access.accounts().map(|account| &*account.name.shown)),
+            groups: sorted(access.groups().map(|group| &*group.name.shown)),
+            roles: sorted(access.own_roles().map(|role| &*role.name.shown)),
+            grants: count(access.grants().count()),
+            tokens: sorted(access.tokens().map(|token| &*token.name.shown)),
+            documents: count(replica.count()),
+            changes: count(file.image.changes.len()),
+            bytes: file.bytes,
+            damage: file.damage.clone(),
+        }
+    }
+}
+
+fn sorted<'n>(names: impl Iterator<Item = &'n str>) -> Vec<String> {
+    let mut names: Vec<String> = names.map(str::to_owned).collect();
+    names.sort();
+    names
+}

@@ -1,0 +1,98 @@
+//! A backup, read without an agent: what it holds, and what a new Data Center takes over of it.
+//!
+//! Every change in it is verified by its signature, as one that arrives from another node is. So a backup
+//! that was altered is told from one that was made so.
+
+mod anew;
+mod contents;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_cluster::roster::Roster;
+use peerage_crdt::{Replica, SignedChange};
+use peerage_model::access::Access;
+use peerage_store::{self as store, Trace};
+use peerage_types::identity::Keypair;
+use peerage_types::time::Now;
+
+pub use peerage_store::Unreadable;
+
+pub use anew::Anew;
+
+/// What a backup says.
+#[derive(Debug)]
+pub struct Backup {
+    /// The file.
+    pub file: store::Backup,
+    /// All that was decided in the Data Center.
+    pub replica: Replica,
+    /// Its members.
+    pub roster: Arc<Roster>,
+    /// Who may do what there.
+    pub access: Access,
+}
+
+/// Why a backup is of no use.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// It cannot be read.
+    #[error(transparent)]
+    Unreadable(#[from] Unreadable),
+    /// A part of it is damaged or missing.
+    #[error("the backup {} is damaged: {damage}", path.display())]
+    Damaged {
+        /// The file.
+        path: PathBuf,
+        /// What is damaged.
+        damage: String,
+    },
+    /// It holds nothing of a Data Center.
+    #[error("{} holds nothing of a Data Center", .0.display())]
+    Empty(PathBuf),
+}
+
+impl Backup {
+    /// Reads a backup file, which must be whole, or the folder of a backup that a node kept, of which what is
+    /// left counts.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub fn read(path: &Path) -> Result<Self, BackupError> {
+        let backup = Self::of(store::Backup::read(path)?, path)?;
+        if path.is_dir() { Ok(backup) } else { backup.whole(path) }
+    }
+
+    /// What an open file says; `path` is what it is called.
+    ///
+    /// # Errors
+    /// [`BackupError::Empty`].
+    pub fn of(mut file: store::Backup, path: &Path) -> Result<Self, BackupError> {
+        let all = file.image.changes.len();
+        file.image.changes.retain(|bytes| SignedChange::verify(bytes.clone()).is_ok());
+        let altered = all - file.image.changes.len();
+        if altered > 0 && file.damage.is_none() {
+            file.damage = Some(format!("{altered} changes are not what their writers signed"));
+        }
+        // Any key can read a replica, and nothing is written with this one.
+        let reader = Keypair::from_seed([0; 32]);
+        let now = Now { mono: Duration::ZERO, wall_ms: 0 };
+        let traces = Trace::all(&file.image, &reader, now).into_iter();
+        let trace = traces.max_by_key(|trace| trace.replica.bytes());
+        let Trace { replica, roster } = trace.ok_or_else(|| BackupError::Empty(path.to_owned()))?;
+        let access = Access::of(&replica);
+        Ok(Self { file, replica, roster: Arc::new(roster), access })
+    }
+
+    /// The same backup, if nothing of it is damaged.
+    ///
+    /// # Errors
+    /// [`BackupError::Damaged`].
+    pub fn whole(self, path: &Path) -> Result<Self, BackupError> {
+        match self.file.damage {
+            None => Ok(self),
+            Some(damage) => Err(BackupError::Damaged { path: path.to_owned(), damage }),
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! What this node does when it hears that it was removed.
+//!
+//! [`peerage_cluster::roster::Removal`] tells when a removal counts. A member that was taken over could
+//! tell each node only of that node's own removal, and then each would take it for one of the few
+//! that a member can write alone. So a node that one member removed first exchanges what it knows
+//! with the others. If its removal then waits for another word, the node objects, and goes on.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use peerage_cluster::roster::{Member, Roster, endings_in, member_path};
+use peerage_cluster::wire::Refusal;
+use peerage_crdt::{Actor, SignedChange};
+use peerage_host::clock::Clock;
+use peerage_mesh::{DialError, Mesh};
+use peerage_types::id::NodeId;
+use rand::seq::SliceRandom;
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use super::members::Members;
+use super::sessions::Sessions;
+use crate::admission::past::PROOF_CHANGES_MAX;
+use crate::replica::ReplicaHandle;
+
+/// How many members are heard, and how many of them at once.
+const HEARD_MAX: usize = 32;
+const HEARD_AT_ONCE: usize = 8;
+
+/// How long all of them may take together.
+const HEARD_WITHIN: Duration = Duration::from_secs(3);
+
+/// A node's word against its own removal.
+pub(super) struct Appeal {
+    pub(super) members: Members,
+    pub(super) replica: ReplicaHandle,
+    pub(super) sessions: Sessions,
+    pub(super) mesh: Mesh,
+    pub(super) clock: Clock,
+}
+
+impl Appeal {
+    /// Finds out whether this node, which is not a member as far as it knows, goes on. If its removal
+    /// waits for a second member's word, the node objects.
+    pub(super) async fn goes_on(&self) -> bool {
+        if self.own_record(Member::may_object) == Some(false)
+            && let Some(by) = self.own_record(Member::removed_alone_by).flatten()
+        {
+            self.hear_others(by).await;
+        }
+        if self.own_record(Member::is_current) == Some(true) {
+            return true;
+        }
+        if self.own_record(Member::may_object) != Some(true) {
+            return false;
+        }
+        let actor = Actor::agent();
+        let objecting = Roster::objecting(self.clock.now().wall_ms);
+        let path = member_path(&self.members.me);
+        match self.replica.write_by_any_clock(path, objecting, actor, false).await {
+            Ok(_) => {
+                info!("this node objects to its removal, which waits for a second member's word");
+                true
+            }
+            Err(error) => {
+                warn!(%error, "this node could not object to its removal");
+                false
+            }
+        }
+    }
+
+    fn own_record<T>(&self, read: impl FnOnce(&Member) -> T) -> Option<T> {
+        self.members.roster().member(&self.members.me).map(read)
+    }
+
+    /// Exchanges what is known with the members that are reached, except with the one that removed
+    /// this node.
+    async fn hear_others(&self, remover: NodeId) {
+        let mut others: Vec<_> = self.members.reached().into_iter().collect();
+        others.retain(|other| *other != remover);
+        others.shuffle(&mut rand::rng());
+        others.truncate(HEARD_MAX);
+        let heard = stream::iter(others).map(|other| self.hear(other));
+        let heard = heard.buffer_unordered(HEARD_AT_ONCE).collect::<Vec<()>>();
+        // Whoever does not answer in time has no say.
+        let _ = timeout(HEARD_WITHIN, heard).await;
+    }
+
+    async fn hear(&self, other: NodeId) {
+        match self.mesh.connect(other).await {
+            Ok(()) => drop(self.sessions.synchronise(other).await),
+            Err(DialError::Refused(refusal)) => self.take_in(&refusal).await,
+            Err(_) => {}
+        }
+    }
+
+    /// Merges what a member shows that refuses this node because of its removal.
+    async fn take_in(&self, refusal: &Refusal) {
+        let shown = refusal.evidence.iter().take(PROOF_CHANGES_MAX);
+        let shown = shown.filter_map(|b| SignedChange::verify(Arc::from(b.as_slice())).ok());
+        let endings = endings_in(shown.collect(), &self.members.me);
+        if let Err(error) = self.replica.merge_proof(endings, false).await {
+            warn!(%error, "what a member showed of this node's removal could not be kept");
+        }
+    }
+}

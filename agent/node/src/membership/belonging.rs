@@ -1,0 +1,105 @@
+//! Acts on changes of the roster: it tells of each change, and closes the connections
+//! with nodes that are no longer members.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use peerage_cluster::roster::{Roster, Standing};
+use peerage_cluster::wire::CloseCode;
+use peerage_mesh::Mesh;
+use peerage_types::id::NodeId;
+use tokio::sync::{mpsc, watch};
+use tracing::{debug, info};
+
+use super::appeal::Appeal;
+use super::chronicle::Chronicle;
+use super::end::End;
+use super::greeting::Greeting;
+use super::members::Members;
+use super::tasks::Tasks;
+use crate::feed::Happening;
+
+/// How long the connection with a peer that was put out stays open, so that the peer still hears of
+/// it.
+const PARTING_LINGER: Duration = Duration::from_secs(1);
+
+/// The task that acts on every change of the roster.
+pub(super) struct Belonging {
+    pub(super) members: Members,
+    /// Where the failure detector and the vitals find the other members.
+    pub(super) others: watch::Sender<BTreeSet<NodeId>>,
+    pub(super) greeting: Greeting,
+    pub(super) mesh: Mesh,
+    pub(super) chronicle: Chronicle,
+    pub(super) appeal: Appeal,
+    /// Receives the end of this membership once this node is no longer a member.
+    pub(super) ended: mpsc::Sender<End>,
+    pub(super) tasks: Tasks,
+}
+
+impl Belonging {
+    /// Follows the roster until this node is no longer a member.
+    pub(super) async fn follow(self) {
+        let me = self.members.me;
+        let mut views = self.members.views();
+        let mut before = views.borrow_and_update().roster.clone();
+        loop {
+            let roster = views.borrow_and_update().roster.clone();
+            for event in roster.events_since(&before) {
+                let happening = Happening::of_roster(&event, &roster);
+                info!("{}", happening.message);
+                self.chronicle.tell(happening);
+            }
+            self.others.send_if_modified(|current| {
+                let now = roster.others(me).collect();
+                let changed = *current != now;
+                *current = now;
+                changed
+            });
+            self.greeting.renew().await;
+            self.mesh.review_paths();
+            if before.member(&me).is_some_and(|me| !me.is_current()) {
+                self.connect_again();
+            }
+            self.part_with_gone(&roster);
+            let is_out = roster.member(&me).is_some_and(|me| !me.is_current());
+            if is_out && !self.appeal.goes_on().await {
+                let standing = self.members.roster().member(&me).map(|me| me.standing.clone());
+                let standing = standing.unwrap_or(Standing::Member);
+                let _ = self.ended.send(End::Standing(standing)).await;
+                return;
+            }
+            before = roster;
+            if views.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Connects with the kept members, which refused this node while it did not belong.
+    fn connect_again(&self) {
+        for peer in self.members.kept().members {
+            let mesh = self.mesh.clone();
+            self.tasks.spawn(async move {
+                if let Err(error) = mesh.connect(peer).await {
+                    debug!(peer = %peer.short(), %error, "not connected");
+                }
+            });
+        }
+    }
+
+    /// Closes the connections with peers that are no longer members, once they had time to hear of
+    /// it.
+    fn part_with_gone(&self, roster: &Roster) {
+        let gone = roster.all().filter(|m| !m.is_current() && self.mesh.is_connected(m.id));
+        for peer in gone.map(|member| member.id) {
+            let (members, mesh) = (self.members.clone(), self.mesh.clone());
+            self.tasks.spawn(async move {
+                tokio::time::sleep(PARTING_LINGER).await;
+                if !members.roster().is_current(&peer) {
+                    mesh.close(peer, CloseCode::Removed, "no longer a member");
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Holds the connections that `proto::overlay` keeps, and closes the others when they are idle.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerage_cluster::wire::{CloseCode, StreamKind};
+use peerage_mesh::{AskError, Mesh};
+use peerage_swim::liveness::State;
+use peerage_swim::overlay::{DIALLED_WITHIN, Held, Kept};
+use peerage_types::id::NodeId;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tracing::debug;
+
+use super::members::Members;
+use super::tasks::Tasks;
+
+/// How often the connections are looked at while the kept members stay the same.
+const LOOK_EVERY: Duration = Duration::from_secs(30);
+
+/// Dials the members that this node keeps, and closes what it does not need.
+pub(super) async fn keep_connections(members: Members, mesh: Mesh, tasks: Tasks) {
+    let (mut changes, mut before) = (members.changing_kept(), Kept::default());
+    let mut used = BTreeMap::new();
+    let mut look_at = Instant::now() + LOOK_EVERY;
+    loop {
+        let kept = changes.borrow_and_update().clone();
+        let is_look = Instant::now() >= look_at;
+        if is_look || kept.members != before.members {
+            let upkeep = kept.upkeep(members.me, &held(&mesh, &mut used));
+            let dials = upkeep.dial.into_iter().map(|node| (node, Duration::ZERO));
+            for (node, wait) in
+                dials.chain(upkeep.expect.into_iter().map(|it| (it, DIALLED_WITHIN)))
+            {
+                if !before.has(&node) {
+                    tasks.spawn(dial(mesh.clone(), node, wait * mesh.lateness()));
+                } else if is_look {
+                    mesh.seek(node);
+                }
+            }
+            upkeep.close.into_iter().for_each(|node| mesh.close(node, CloseCode::Done, "idle"));
+        }
+        if is_look {
+            look_at = Instant::now() + LOOK_EVERY;
+        }
+        before = kept;
+        tokio::select! {
+            changed = changes.changed() => if changed.is_err() { return },
+            () = sleep_until(look_at) => {}
+        }
+    }
+}
+
+/// The connections that are there. `used` tells how much each had carried when it was last seen to be
+/// used, and when that was.
+fn held(mesh: &Mesh, used: &mut BTreeMap<NodeId, (u64, Instant)>) -> Vec<Held> {
+    let (before, now) = (std::mem::take(used), Instant::now());
+    let held = mesh.peers().into_iter().map(|peer| {
+        let unchanged = before.get(&peer.peer).filter(|(carried, _)| *carried == peer.carried);
+        let since = unchanged.map_or(now, |(_, since)| *since);
+        used.insert(peer.peer, (peer.carried, since));
+        Held { node: peer.peer, dialled: peer.dialled, idle: peer.age.min(now - since) }
+    });
+    held.collect()
+}
+
+async fn dial(mesh: Mesh, node: NodeId, wait: Duration) {
+    if !wait.is_zero() {
+        sleep(wait).await;
+    }
+    if let Err(error) = mesh.connect(node).await {
+        debug!(peer = %node.short(), %error, "not connected");
+    }
+}
+
+/// Asks a member about a cut. A member that is alive is dialled if need be; one that is away is not
+/// waited for.
+pub(super) async fn ask_about_cut(
+    (members, mesh): (&Members, &Mesh),
+    peer: NodeId,
+    question: &[u8],
+    patience: Duration,
+) -> Result<Bytes, AskError> {
+    let is_alive = members.standing(&peer).is_some_and(|it| it.state == State::Alive);
+    if !is_alive && !mesh.is_connected(peer) {
+        return Err(AskError::NotConnected);
+    }
+    let asking = mesh.dial_and_ask(peer, StreamKind::Cut, question);
+    timeout(patience, asking).await.unwrap_or(Err(AskError::NoAnswer))
+}

@@ -1,0 +1,64 @@
+//! Since when each member has not held what this node holds.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use data_encoding::HEXLOWER;
+use peerage_host::clock::Clock;
+use peerage_types::id::NodeId;
+use tokio::time::interval;
+
+use super::members::Members;
+use super::vitals::{AllVitals, VitalsHandle};
+use crate::replica::ReplicaHandle;
+
+/// How often the digests are compared, and so how exact the times are.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// For each member that holds something else: since when, in milliseconds since 1970 by this node's
+/// clock.
+#[derive(Debug, Clone, Default)]
+pub struct Lagging(Arc<Mutex<BTreeMap<NodeId, u64>>>);
+
+impl Lagging {
+    /// Since when a member has held something else; none where it holds the same, or was not looked at.
+    pub fn since(&self, node: &NodeId) -> Option<u64> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(node).copied()
+    }
+
+    /// Compares the digests of all members again and again.
+    pub(super) async fn follow(
+        self,
+        members: Members,
+        replica: ReplicaHandle,
+        vitals: VitalsHandle,
+        clock: Clock,
+    ) {
+        let mut looks = interval(LOOK_EVERY);
+        let (mut seen, mut seen_own) = (AllVitals::default(), None);
+        loop {
+            looks.tick().await;
+            let (all, own) =
+                (vitals.all().borrow().clone(), replica.progress().borrow().digest.clone());
+            // Nothing was told since the last look, and nothing was written here.
+            if Arc::ptr_eq(&all, &seen) && seen_own.as_ref() == Some(&own) {
+                continue;
+            }
+            seen = all.clone();
+            let own = HEXLOWER.decode(seen_own.insert(own).as_bytes()).ok();
+            let holds = |node: &NodeId| {
+                all.get(node).is_some_and(|vital| {
+                    vital.vitals.digest.is_some() && vital.vitals.digest == own
+                })
+            };
+            let now_ms = clock.now().wall_ms;
+            let differing: Vec<NodeId> =
+                members.roster().others(members.me).filter(|node| !holds(node)).collect();
+            let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let before = std::mem::take(&mut *since);
+            let of = |node: NodeId| (node, before.get(&node).copied().unwrap_or(now_ms));
+            *since = differing.into_iter().map(of).collect();
+        }
+    }
+}

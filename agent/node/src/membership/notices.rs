@@ -1,0 +1,165 @@
+//! Sets the notices of a member that follow from the roster, the circle of vitals and the room for
+//! settings, and tells the other members of all notices that stand on this node.
+
+use std::collections::BTreeMap;
+
+use peerage_cluster::roster::{self, Roster};
+use peerage_crdt::Room;
+use peerage_types::id::NodeId;
+use peerage_types::notice::{NoticeKind, State};
+
+use super::members::Members;
+use super::vitals::VitalsHandle;
+use super::vitals::circle::CIRCLE_MAX;
+use crate::notices::Notices;
+use crate::replica::{Progress, ReplicaHandle};
+
+/// What to do where the settings are short of room.
+const MAKE_ROOM: &str = "take away what is not needed: `peerage settings unset PATH`; `peerage \
+                         status` shows how much lives, and a write that is refused what takes most";
+
+/// The kinds that end with the membership.
+pub(super) const OF_A_MEMBER: [NoticeKind; 14] = [
+    NoticeKind::Removal,
+    NoticeKind::Peers,
+    NoticeKind::Store,
+    NoticeKind::Bulk,
+    NoticeKind::Clock,
+    NoticeKind::Contested,
+    NoticeKind::Contradiction,
+    NoticeKind::Invitation,
+    NoticeKind::Name,
+    NoticeKind::Mirror,
+    NoticeKind::Consumers,
+    NoticeKind::Notify,
+    NoticeKind::Vitals,
+    NoticeKind::Away,
+];
+
+/// Updates these notices as the members change, and tells the others of all notices that stand on
+/// this node.
+pub(super) async fn follow_notices(members: Members, vitals: VitalsHandle, notices: Notices) {
+    let mut views = members.views();
+    let mut circles = vitals.circle_changes();
+    let mut board = notices.board();
+    loop {
+        let roster = views.borrow_and_update().roster.clone();
+        let circle = *circles.borrow_and_update();
+        let me = roster.member(&members.me);
+        let removal = me.and_then(|me| asked_out(me, &roster));
+        notices.set(NoticeKind::Removal, removal.map(|(what, to_do)| State::new(what, to_do)));
+        let clash = me.and_then(|me| name_clash(me, &roster));
+        notices.set(NoticeKind::Name, clash.map(|clash| State::new(clash.0, clash.1)));
+        let held_back = me.and_then(|me| held_back(me, &roster));
+        notices.set(NoticeKind::Invitation, held_back);
+        let others = roster.others(members.me).count();
+        notices.set(NoticeKind::Vitals, incomplete_vitals(others, circle));
+        let told = board.borrow_and_update().told();
+        vitals.tell(|own| own.notices = told);
+        tokio::select! {
+            changed = views.changed() => if changed.is_err() { return },
+            changed = circles.changed() => if changed.is_err() { return },
+            changed = board.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+/// Says whether the settings are short of room, and whether a member has contradicted itself, as they
+/// change.
+pub(super) async fn follow_settings(replica: ReplicaHandle, members: Members, notices: Notices) {
+    let mut progress = replica.progress();
+    let mut stands = false;
+    loop {
+        let now = progress.borrow_and_update().clone();
+        let shortage = now.room.shortage(stands);
+        stands = shortage.is_some();
+        let shortage = shortage.map(|message| short_of_room(message, &now, &members.roster()));
+        notices.set(NoticeKind::Store, shortage);
+        let twice = progress.borrow().twice.clone();
+        notices.set(NoticeKind::Contradiction, contradiction(&twice, &members.roster()));
+        if progress.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// The state to show where the settings are nearly full, with the node that wrote most of what they hold.
+fn short_of_room(message: String, progress: &Progress, roster: &Roster) -> State {
+    let Room { settings, records, .. } = progress.room;
+    let most = progress.largest_writer.filter(|(_, bytes)| {
+        let all = settings.total() + records.total();
+        roster.all().count() > 1 && *bytes > all / 2
+    });
+    let Some((node, bytes)) = most else { return State::new(message, MAKE_ROOM) };
+    let (name, megabytes) = (roster.name_of(&node), bytes / 1_000_000);
+    let refused = match progress.is_flooded {
+        true => format!(", and nothing more is taken of {name} until there is room"),
+        false => String::new(),
+    };
+    State::new(
+        format!("{message}. {name} wrote most of what is kept ({megabytes} MB){refused}"),
+        format!(
+            "{MAKE_ROOM}; or list what {name} wrote: `peerage settings history --by {name}`, and take it \
+             back: `peerage settings revert --by {name} --since TIME`"
+        ),
+    )
+}
+
+/// Who asked to remove a member that belongs until another member says so, too, and what to do.
+pub fn asked_out(member: &roster::Member, roster: &Roster) -> Option<(String, String)> {
+    let asked = member.asked_out()?;
+    let name = &member.name;
+    Some((
+        format!(
+            "{} asked to remove {name}, which objects: it stays until another member says so, too",
+            asked.in_words(roster)
+        ),
+        format!(
+            "if it is to go: `peerage members confirm {name}` on a member other than {}",
+            roster.name_of(&asked.by)
+        ),
+    ))
+}
+
+/// The state to show where a member signed two different changes as one.
+fn contradiction(twice: &BTreeMap<NodeId, u64>, roster: &Roster) -> Option<State> {
+    let (node, seq) = twice.iter().find(|(node, _)| roster.is_current(node))?;
+    let name = roster.name_of(node);
+    let message = format!(
+        "{name} signed two different changes as its change {seq}, which no unaltered agent does: its \
+         host may be taken over, or was set back together with its memory"
+    );
+    Some(State::new(message, format!("take it out: `peerage remove {name}`")))
+}
+
+/// Why a member shows with a suffix, and what to do.
+pub fn name_clash(member: &roster::Member, roster: &Roster) -> Option<(String, String)> {
+    let holder = roster.holder_above(member)?;
+    Some((
+        format!(
+            "the name {} went to {} too, which was given it earlier",
+            member.given_name,
+            holder.id.short()
+        ),
+        format!("give this one another: `peerage rename {} NEW`", member.name),
+    ))
+}
+
+/// Why this node may let nobody in, and what to do.
+fn held_back(me: &roster::Member, roster: &Roster) -> Option<State> {
+    let why = roster.why_unaccepted(me)?;
+    let hint = format!("if it is to stay: `peerage members accept {}` on another member", me.name);
+    Some(State::new(format!("this node may not let others in: {why}"), hint))
+}
+
+/// The state to show where there are so many members that this node does not exchange vitals with
+/// all.
+fn incomplete_vitals(others: usize, circle: usize) -> Option<State> {
+    (others > CIRCLE_MAX && circle < others).then(|| {
+        let message = format!(
+            "of {others} other members {circle} tell this node their version, load and digest; \
+             who is alive is known of all"
+        );
+        State::new(message, "ask another node for those that are not told here")
+    })
+}

@@ -1,0 +1,154 @@
+//! Publishes this node's sealing key, and gives members the keys of secrets that they lack.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use peerage_cluster::roster::{Member, member_path, publishing};
+use peerage_cluster::secrets::{Wrap, are_used, mending, missing, wrapping};
+use peerage_crdt::{Actor, Edit, Path, Replica};
+use tokio::time::{Instant, sleep};
+use tracing::{debug, warn};
+
+use super::members::Members;
+use crate::replica::{ReplicaHandle, Untransacted, Views};
+
+/// How long each further member that has a key waits before it gives it to one that lacks it: the first may
+/// have done so by then.
+const TURN: Duration = Duration::from_millis(700);
+
+/// How often this node looks, though nothing has changed.
+const LOOK_EVERY: Duration = Duration::from_secs(30);
+
+/// How long this node waits after a write that failed, and between two rounds of wrapped keys.
+const RETRY: Duration = Duration::from_secs(5);
+const BETWEEN: Duration = Duration::from_millis(100);
+
+/// How many keys are wrapped in one go.
+const WRAPPED_AT_ONCE: usize = 64;
+
+/// Runs for as long as the membership goes on.
+pub(super) async fn share_keys(members: Members, replica: ReplicaHandle) {
+    let mut views = replica.views();
+    let mut seen: BTreeMap<Wrap, Instant> = BTreeMap::new();
+    let (mut published, mut mended) = (None, None);
+    loop {
+        views.mark_unchanged();
+        // Whoever writes over it again and again is not answered each time.
+        if published.is_none_or(|at: Instant| at.elapsed() >= RETRY) {
+            match publish(&members, &replica).await {
+                Ok(true) => published = Some(Instant::now()),
+                Ok(false) => {}
+                Err(()) => {
+                    sleep(RETRY).await;
+                    continue;
+                }
+            }
+        }
+        if mended.is_none_or(|at: Instant| at.elapsed() >= LOOK_EVERY) {
+            mended = Some(Instant::now());
+            mend(&replica).await;
+        }
+        let next = share(&members, &replica, &mut seen).await;
+        tokio::select! {
+            changed = views.changed() => if changed.is_err() { return },
+            () = sleep(next) => {}
+        }
+    }
+}
+
+/// Writes this node's sealing key into its record, unless it is there, or nobody needs it. Answers with
+/// whether it was written, and with an error where that failed.
+async fn publish(members: &Members, replica: &ReplicaHandle) -> Result<bool, ()> {
+    let me = members.me;
+    let decide = move |replica: &Replica, views: &Views| {
+        let key = replica.keyring().own().public();
+        let lacks = |member: &Member| member.is_current() && member.sealing != Some(key);
+        match are_used(replica) && views.roster.member(&me).is_some_and(lacks) {
+            true => Ok(((), vec![(member_path(&me), publishing(key, rand::random()))])),
+            false => Err(()),
+        }
+    };
+    match replica.transact(Actor::agent(), false, decide).await {
+        Err(Untransacted::Failed(error)) => {
+            // What is wrong with the disk or the clock is told as a notice.
+            debug!(%error, "this node's key for secrets is not published yet");
+            Err(())
+        }
+        written => Ok(written.is_ok()),
+    }
+}
+
+/// Gives the keys whose turn it is. Answers with when to look again.
+async fn share(
+    members: &Members,
+    replica: &ReplicaHandle,
+    seen: &mut BTreeMap<Wrap, Instant>,
+) -> Duration {
+    let roster = members.roster();
+    let Ok(lacking) = replica.read(move |replica| missing(replica, &roster)).await else {
+        return LOOK_EVERY;
+    };
+    if lacking.is_empty() {
+        seen.clear();
+        return LOOK_EVERY;
+    }
+    let (now, me, mut alive) = (Instant::now(), members.me, members.alive());
+    alive.insert(me);
+    let still: BTreeSet<Wrap> = lacking.iter().map(|(wrap, _)| *wrap).collect();
+    seen.retain(|wrap, _| still.contains(wrap));
+    let due = |(wrap, holders): &(Wrap, BTreeSet<_>)| {
+        let turn = holders.intersection(&alive).take_while(|node| **node != me).count();
+        let since = *seen.entry(*wrap).or_insert(now);
+        (*wrap, since + TURN * u32::try_from(turn).unwrap_or(u32::MAX))
+    };
+    let due: Vec<(Wrap, Instant)> = lacking.iter().map(due).collect();
+    let (ready, later): (Vec<_>, Vec<_>) = due.into_iter().partition(|(_, at)| *at <= now);
+    let wraps: BTreeSet<Wrap> = ready.iter().map(|(wrap, _)| *wrap).take(WRAPPED_AT_ONCE).collect();
+    if !wraps.is_empty() {
+        // Those that could not be given now are tried again, but others first.
+        let given = give(members, replica, &wraps).await;
+        for wrap in wraps.iter().filter(|_| !given) {
+            seen.insert(*wrap, now + LOOK_EVERY);
+        }
+        if ready.len() > wraps.len() {
+            return BETWEEN;
+        }
+    }
+    let next = later.into_iter().map(|(_, at)| at.saturating_duration_since(now)).min();
+    next.unwrap_or(LOOK_EVERY).min(LOOK_EVERY)
+}
+
+/// Wraps keys for members and writes them, each epoch by itself. Answers with whether all went well.
+async fn give(members: &Members, replica: &ReplicaHandle, wraps: &BTreeSet<Wrap>) -> bool {
+    let (roster, wanted, wraps) = (members.roster(), wraps.len(), wraps.clone());
+    let look = replica.read(move |replica| wrapping(replica, &roster, &wraps)).await;
+    let mut edits: BTreeMap<Path, Edit> = BTreeMap::new();
+    for wrapping in look.unwrap_or_default() {
+        if let Some((path, field, wrap)) = wrapping.wrapped(&mut rand::rng()) {
+            edits.entry(path).or_default().set.insert(field, wrap);
+        }
+    }
+    let wrapped = edits.values().map(|edit| edit.set.len()).sum::<usize>();
+    let mut all = wrapped == wanted;
+    for (path, edit) in edits {
+        let written = replica.write(path, edit, Actor::agent(), false).await;
+        if let Err(error) = written {
+            debug!(%error, "a member does not get the keys of secrets yet");
+            all = false;
+        }
+    }
+    all
+}
+
+/// Mends this node's own keys where somebody wrote something else in their place.
+async fn mend(replica: &ReplicaHandle) {
+    let decide = move |replica: &Replica, _: &Views| {
+        let edits = mending(replica, &mut rand::rng());
+        if edits.is_empty() { Err(()) } else { Ok(((), edits)) }
+    };
+    match replica.transact(Actor::agent(), false, decide).await {
+        Ok(_) => warn!("a member had written over this node's keys of secrets"),
+        Err(Untransacted::Decided(())) => {}
+        Err(Untransacted::Failed(error)) => debug!(%error, "this node's keys are not mended yet"),
+    }
+}

@@ -1,0 +1,226 @@
+//! Sessions with members, in which each side gives the other what it lacks; pushes, which bring
+//! what is new; and which members are known to hold what this node holds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use peerage_base::repeats::Lines;
+use peerage_cluster::wire::{StreamCode, StreamKind};
+use peerage_crdt::sync::{CutAnswer, CutQuestion};
+use peerage_crdt::{Replica, Vector};
+use peerage_mesh::Mesh;
+use peerage_types::id::NodeId;
+use quinn::{RecvStream, SendStream};
+use rand::seq::IteratorRandom;
+use tracing::{debug, info, warn};
+
+use super::keeping::ask_about_cut;
+use super::members::Members;
+use super::outbound::MeshOutbox;
+use crate::replica::ReplicaHandle;
+use crate::replica::receipts::Receipts;
+use crate::replica::sync::{SessionReport, SyncError, session, take_push};
+
+/// How many other members are asked on which floor they stand.
+const VOICES_MAX: usize = 15;
+
+/// How long each may take to answer.
+const VOICE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often a session is begun anew because other members were bringing much. Comparing digests finds what is left.
+const TURNS_MAX: usize = 8;
+
+/// Brings this node's changes to other members, and their changes to this node.
+#[derive(Clone)]
+pub struct Sessions {
+    members: Members,
+    replica: ReplicaHandle,
+    receipts: Arc<Receipts>,
+    mesh: Mesh,
+    /// What was said in the log of members that are of a newer version.
+    newer: Arc<Lines<NodeId>>,
+    /// What was said there of members that claim more than they can prove.
+    claiming: Arc<Lines<NodeId>>,
+}
+
+impl Sessions {
+    /// The sessions of one replica, whose receipts are counted.
+    pub(super) fn new(
+        members: Members,
+        replica: ReplicaHandle,
+        receipts: Arc<Receipts>,
+        mesh: Mesh,
+    ) -> Self {
+        Self { members, replica, receipts, mesh, newer: Arc::default(), claiming: Arc::default() }
+    }
+
+    /// Runs a session with a member now. Returns whether the session came to its end: then the
+    /// member has on its disk what this node had on its own disk.
+    pub async fn synchronise(&self, peer: NodeId) -> bool {
+        match self.session(peer).await {
+            // The member has not heard yet what only this node has.
+            Some(SessionReport { returned: true, .. }) => {
+                let next = self.session(peer).await;
+                next.is_some_and(|report| !report.returned)
+            }
+            report => report.is_some(),
+        }
+    }
+
+    async fn session(&self, peer: NodeId) -> Option<SessionReport> {
+        let (send, recv) = self.open(peer).await?;
+        let outcome = self.run(peer, send, recv).await;
+        match &outcome {
+            Ok(report) if report.sent + report.received > 0 => {
+                info!(
+                    peer = self.members.roster().name_of(&peer),
+                    sent = report.sent,
+                    received = report.received,
+                    "caught up"
+                );
+            }
+            Ok(_) => {}
+            Err(error) => debug!(peer = %peer.short(), %error, "a session ended early"),
+        }
+        outcome.ok()
+    }
+
+    async fn open(&self, peer: NodeId) -> Option<(SendStream, RecvStream)> {
+        let opened = self.mesh.open(peer, StreamKind::Sync).await;
+        opened.inspect_err(|error| debug!(peer = %peer.short(), %error, "no session")).ok()
+    }
+
+    /// Runs a session on a stream. Where another member is just bringing much, a new session follows once that has
+    /// come: this peer may hold something else.
+    pub(super) async fn run(
+        &self,
+        peer: NodeId,
+        send: SendStream,
+        recv: RecvStream,
+    ) -> Result<SessionReport, SyncError> {
+        let mut outcome = self.run_once(peer, send, recv).await;
+        for _ in 0..TURNS_MAX {
+            if !matches!(outcome, Err(SyncError::Brought))
+                || !self.replica.until_turn_of(peer).await
+            {
+                break;
+            }
+            let Some((send, recv)) = self.open(peer).await else { break };
+            outcome = self.run_once(peer, send, recv).await;
+        }
+        outcome
+    }
+
+    /// Runs a session on a stream, unless nothing large gets through to the peer: then the stream
+    /// is reset, so that its data does not hold up small messages.
+    async fn run_once(
+        &self,
+        peer: NodeId,
+        mut send: SendStream,
+        mut recv: RecvStream,
+    ) -> Result<SessionReport, SyncError> {
+        let sessions = self.clone();
+        let stands =
+            move |floor| async move { sessions.others_stand_on(floor, peer).await }.boxed();
+        let outcome = tokio::select! {
+            biased;
+            () = self.mesh.holds_back(peer) => None,
+            outcome = session(peer, &mut send, &mut recv, &self.replica, &self.receipts, stands) => {
+                Some(outcome)
+            }
+        };
+        let outcome = outcome.unwrap_or(Err(SyncError::Stalled));
+        if outcome.as_ref().is_ok_and(|report| report.claims_more)
+            && let Some(repeated) = self.claiming.come(peer)
+        {
+            let name = self.members.roster().name_of(&peer);
+            warn!(
+                "{name} claims changes that no signature proves, and is not believed: its disk may be \
+                 damaged, or its host taken over{repeated}"
+            );
+        }
+        let code = match &outcome {
+            Err(SyncError::Stalled) => StreamCode::TooSlow,
+            Err(error) if error.is_of_a_newer_version() => {
+                if let Some(repeated) = self.newer.come(peer) {
+                    let name = self.members.roster().name_of(&peer);
+                    warn!("no session with {name}: {error}{repeated}");
+                }
+                StreamCode::Unknown
+            }
+            _ => return outcome,
+        };
+        // An error means that the stream has ended by itself.
+        let _ = send.reset(code.number().into());
+        let _ = recv.stop(code.number().into());
+        outcome
+    }
+
+    /// Whether most of the other members stand on the floor of that id, as `peer` does. Those that
+    /// cannot be asked count as if they did not.
+    async fn others_stand_on(&self, floor: u64, peer: NodeId) -> bool {
+        let question = CutQuestion::Stand(floor).encode();
+        let roster = self.members.roster();
+        let others = roster.others(self.members.me).filter(|node| *node != peer);
+        let others: Vec<NodeId> = others.sample(&mut rand::rng(), VOICES_MAX);
+        let asked = others.len();
+        let answers = others.into_iter().map(|member| {
+            ask_about_cut((&self.members, &self.mesh), member, &question, VOICE_TIMEOUT)
+        });
+        let answers = join_all(answers).await.into_iter().flatten();
+        let answers: Vec<_> = answers.filter_map(|a| CutAnswer::decode(&a).ok()).collect();
+        let agreeing = answers.iter().filter(|answer| **answer == CutAnswer::Yes).count();
+        1 + agreeing > asked - agreeing
+    }
+
+    /// Takes in one frame that a member pushed: changes or receipts.
+    pub(super) async fn take_push(&self, from: NodeId, frame: &[u8]) -> Result<(), SyncError> {
+        let outbox = MeshOutbox(self.mesh.clone());
+        take_push(self.members.me, from, frame, &self.replica, &self.receipts, &outbox).await
+    }
+
+    /// The digest of what is on this node's disk.
+    pub(super) fn digest(&self) -> String {
+        self.replica.progress().borrow().digest.clone()
+    }
+
+    /// Whether somebody on this node waits for receipts.
+    pub(super) fn awaits_receipts(&self) -> bool {
+        self.receipts.are_awaited()
+    }
+
+    /// Whether another member is known to hold what this node holds.
+    pub(super) fn is_agreed(&self) -> bool {
+        self.receipts.knows_agreement(self.digest().as_bytes())
+    }
+
+    /// Whether a peer whose disk has the digest `theirs` holds what this node holds. Where that
+    /// agreement is news, or someone on this node waits for receipts, it counts as the peer's
+    /// receipt for all that this node holds.
+    pub(super) async fn agrees(&self, peer: NodeId, theirs: &[u8]) -> bool {
+        if self.digest().as_bytes() != theirs {
+            return false;
+        }
+        if self.receipts.are_awaited() || !self.receipts.knows_agreement(theirs) {
+            let held = |replica: &Replica| {
+                let vector = replica.durable_vector().clone();
+                (replica.digest(), vector, replica.shared_floor())
+            };
+            // An error means that this node stops.
+            if let Ok((ours, vector, floor)) = self.replica.read(held).await
+                && ours.as_bytes() == theirs
+            {
+                self.receipts.note_vector(peer, &vector, &floor);
+                self.receipts.note_agreement(theirs);
+            }
+        }
+        true
+    }
+
+    /// All that any other node was known to hold on its disk, since this agent started.
+    pub fn seen_elsewhere(&self) -> Vector {
+        self.receipts.seen_elsewhere()
+    }
+}

@@ -1,0 +1,102 @@
+//! What the node keeps in its store: its own values, each under a name, and the replica of one Data
+//! Center.
+
+use std::panic::resume_unwind;
+use std::sync::Arc;
+use std::thread;
+
+use peerage_crdt::{Commit, Limits, Replica, SignedChange, Tally, Vector};
+use peerage_host::clock::Clock;
+use peerage_store::{Image, Store, StoreError, Write};
+use peerage_types::id::DataCenterId;
+use peerage_types::identity::Keypair;
+use tracing::error;
+
+use super::Node;
+use crate::replica::Disk;
+
+/// The names under which the store keeps this node's own values.
+pub(super) const META_DATACENTER: &str = "datacenter";
+pub(super) const META_NOTICE: &str = "notice";
+pub(super) const META_TWIN: &str = "twin";
+pub(super) const META_PAST: &str = "past";
+
+/// The name under which the store keeps who made this host this node again out of a backup, in words, until
+/// that was told.
+pub(super) const META_RESTORED: &str = "restored";
+
+/// From how many changes on a second thread reads half of them. It reads no more than half: each thread allocates
+/// from an arena of its own, and only the first thread can use the memory again that the image gives back.
+const SHARED_FROM: usize = 1024;
+
+/// The store as the disk of one replica.
+#[derive(Clone)]
+pub(super) struct StoreDisk {
+    pub(super) store: Store,
+    pub(super) datacenter: DataCenterId,
+    pub(super) key: Keypair,
+    pub(super) limits: Limits,
+    pub(super) clock: Clock,
+}
+
+impl Disk for StoreDisk {
+    async fn commit(&self, commit: &Commit) -> Result<(), Arc<str>> {
+        let writes = commit.ops.iter().cloned().map(Write::Replica).collect::<Vec<_>>();
+        self.store.commit(writes).await.map_err(|error| Arc::from(error.to_string()))
+    }
+
+    async fn reload(&self) -> Result<Replica, Arc<str>> {
+        let image = self.store.load().await.map_err(|error| Arc::from(error.to_string()))?;
+        Ok(loaded(self.datacenter, self.clone(), image))
+    }
+}
+
+impl Node {
+    pub(super) fn disk(&self, datacenter: DataCenterId) -> StoreDisk {
+        StoreDisk {
+            store: self.parts.store.clone(),
+            datacenter,
+            key: self.parts.key.clone(),
+            limits: self.limits.clone(),
+            clock: self.parts.clock,
+        }
+    }
+
+    /// The size of the journal on disk, in bytes.
+    pub fn journal_bytes(&self) -> u64 {
+        self.parts.store.size_bytes()
+    }
+
+    /// Rewrites the journal without the records that no longer count.
+    ///
+    /// # Errors
+    /// [`StoreError`]; what was committed stays as it was.
+    pub async fn compact_journal(&self) -> Result<(), StoreError> {
+        self.parts.store.compact().await
+    }
+}
+
+/// The replica that an image holds. A change that cannot be read is left out; the other members
+/// bring it back.
+pub(super) fn loaded(datacenter: DataCenterId, disk: StoreDisk, image: Image) -> Replica {
+    let now = disk.clock.now();
+    let (seen, floor) = (Vector::from(image.seen), image.floor);
+    let tallies = image.tallies.iter().filter_map(|bytes| Tally::decode(bytes).ok());
+    let tallies: Vec<Tally> = tallies.collect();
+    let mut first = image.changes;
+    let is_shared = first.len() >= SHARED_FROM && !disk.clock.is_simulated();
+    let second = first.split_off(first.len() / if is_shared { 2 } else { 1 });
+    let helper = is_shared.then(|| thread::spawn(|| Vec::from_iter(read(second))));
+    let second =
+        helper.into_iter().flat_map(|it| it.join().unwrap_or_else(|why| resume_unwind(why)));
+    Replica::load(datacenter, disk.key, disk.limits, read(first).chain(second), seen, floor, now)
+        .with_tallies(tallies)
+}
+
+fn read(changes: Vec<Arc<[u8]>>) -> impl Iterator<Item = SignedChange> {
+    changes.into_iter().filter_map(|bytes| {
+        SignedChange::trust(bytes)
+            .inspect_err(|error| error!(%error, "a stored change does not read"))
+            .ok()
+    })
+}

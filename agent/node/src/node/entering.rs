@@ -1,0 +1,231 @@
+//! Becoming a member: of a Data Center that this node founds, or of one that it joins.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_cluster::invitation::{JoinInformation, Secret, TokenError};
+use peerage_cluster::roster::{NodeName, Roster, datacenter_name, datacenter_path, member_path};
+use peerage_crdt::{Actor, Outputs, Replica};
+use peerage_mesh::{DialError, Mesh};
+use peerage_store::Write;
+use peerage_types::address::Address;
+use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::notice::NoticeKind;
+use quinn::Connection;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::disk::{META_DATACENTER, META_NOTICE, META_PAST};
+use super::{Node, NodeError};
+use crate::admission::join::{Dialler, JoinError, Joiner, NotDialled};
+use crate::admission::steps::Steps;
+use crate::membership::Membership;
+use crate::replica::WriteFailure;
+
+/// How long finding out whether this node would be let in may take.
+const CHECKED_WITHIN: Duration = Duration::from_secs(8);
+
+/// What a node asks for that wants to know whether it would be let in.
+#[derive(Debug, Clone, Default)]
+pub struct CheckJoin {
+    /// The Join Information.
+    pub token: String,
+    /// The password, where that has no secret.
+    pub password: Option<String>,
+    /// The name; none for the one that the node has.
+    pub name: Option<String>,
+    /// Whether it takes the name over from a member that is down.
+    pub replace: bool,
+    /// Where the node would be reached; where there are none, at its own links.
+    pub addresses: Vec<Address>,
+}
+
+impl Node {
+    /// Founds a Data Center.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn create(&self, name: &str, actor: Actor) -> Result<Arc<Membership>, NodeError> {
+        let mut turn = self.turning.lock().await;
+        self.check_standalone()?;
+        let name = datacenter_name(name)?;
+        let own = self.own_name()?;
+        self.make_room(&mut turn).await?;
+        let (me, now) = (self.id(), self.now());
+        let datacenter = DataCenterId::founded(&me, now.wall_ms);
+        let mut replica = Replica::new(datacenter, self.parts.key.clone(), self.limits.clone());
+        let admission =
+            Roster::default().admission(&me, &own, &self.addresses(), None, now.wall_ms);
+        let founding = Roster::founding(&name, now.wall_ms);
+        let edits = vec![(datacenter_path(), founding), (member_path(&me), admission)];
+        let (_, outputs) = replica.write_all(edits, actor.clone(), rand::random(), now)?;
+        self.enter(replica, &outputs).await?;
+        let message = format!("{} founded {name} on {own}", actor.who);
+        self.tell("created", message);
+        self.membership().ok_or(NodeError::Standalone)
+    }
+
+    /// Joins the Data Center that Join Information is for; returns which seed let this node in.
+    /// With `replace` this node takes its name over from a member that is down, and that member is
+    /// removed.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn join(
+        &self,
+        token: &str,
+        password: Option<&str>,
+        name: Option<&str>,
+        replace: bool,
+    ) -> Result<(Arc<Membership>, String), NodeError> {
+        let mut turn = self.turning.lock().await;
+        self.check_standalone()?;
+        let (information, secret) = opened(token, password)?;
+        let joiner = self.joiner(name, replace)?;
+        self.make_room(&mut turn).await?;
+        let _entering = Entering::begin(&self.parts.entering);
+        let _way = self.steps.begin();
+        let dialler = JoinDialler(self.parts.mesh.clone());
+        // Seeds may be slow, and an agent that is told to stop does not wait for them.
+        let joining = joiner.join(&information, &secret, &dialler);
+        let admission = self.stopping.run_until_cancelled(joining).await;
+        let admission = admission.ok_or(WriteFailure::Stopping)??;
+        self.enter(admission.replica, &admission.outputs).await?;
+        let membership = self.membership().ok_or(NodeError::Standalone)?;
+        let datacenter = membership.roster().datacenter_name.clone();
+        self.tell("joined", format!("{} joined {datacenter} by {}", joiner.name, admission.seed));
+        Ok((membership, admission.seed))
+    }
+
+    /// Finds out whether this node would be let into the Data Center that Join Information is for, as
+    /// [`join`](Self::join) would ask; returns which seed would let it in.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn check_join(&self, asked: &CheckJoin) -> Result<String, NodeError> {
+        // Whoever founds or joins meanwhile does not wait for this.
+        let _turn = self.turning.try_lock().map_err(|_| NodeError::Turning)?;
+        self.check_standalone()?;
+        let (information, secret) = opened(&asked.token, asked.password.as_deref())?;
+        let mut joiner = self.joiner(asked.name.as_deref(), asked.replace)?;
+        if !asked.addresses.is_empty() {
+            joiner.addresses.clone_from(&asked.addresses);
+        }
+        // The seed dials back, and the gate lets it in only while this node is on its way.
+        let _entering = Entering::begin(&self.parts.entering);
+        let dialler = JoinDialler(self.parts.mesh.clone());
+        let checking = timeout(CHECKED_WITHIN, joiner.check(&information, &secret, &dialler));
+        let seed =
+            self.stopping.run_until_cancelled(checking).await.ok_or(WriteFailure::Stopping)?;
+        let silent = |_| JoinError::Unreachable { tried: Vec::new(), after: CHECKED_WITHIN };
+        Ok(seed.map_err(silent)??)
+    }
+
+    /// How far this node has come, while it joins.
+    pub fn steps(&self) -> &Steps {
+        &self.steps
+    }
+
+    /// This node as it asks to be let in.
+    fn joiner(&self, name: Option<&str>, replace: bool) -> Result<Joiner, NodeError> {
+        let name = match name {
+            Some(name) => name.parse::<NodeName>()?,
+            None => self.own_name()?,
+        };
+        Ok(Joiner {
+            key: self.parts.key.clone(),
+            name: name.to_string(),
+            addresses: self.addresses(),
+            version: self.parts.version.clone(),
+            replace,
+            limits: self.limits.clone(),
+            store: self.parts.store.clone(),
+            clock: self.parts.clock,
+            steps: self.steps.clone(),
+        })
+    }
+
+    pub(super) fn check_standalone(&self) -> Result<(), NodeError> {
+        if self.stopping.is_cancelled() {
+            return Err(WriteFailure::Stopping.into());
+        }
+        if let Some(notice) = &*self.twin.borrow() {
+            return Err(NodeError::Twin(notice.message.clone()));
+        }
+        match self.membership() {
+            None => Ok(()),
+            Some(membership) => Err(already_member(&membership.roster(), membership.datacenter)),
+        }
+    }
+
+    /// Becomes a member, with a replica that is not on disk yet.
+    pub(super) async fn enter(
+        &self,
+        mut replica: Replica,
+        outputs: &Outputs,
+    ) -> Result<(), NodeError> {
+        let mut writes = vec![
+            Write::ClearReplica,
+            Write::Meta { name: META_DATACENTER, value: replica.datacenter().0.to_vec() },
+            Write::MetaDelete { name: META_NOTICE },
+        ];
+        writes.extend(outputs.commit.ops.iter().cloned().map(Write::Replica));
+        let is_back = self.past().is_some_and(|past| past.datacenter == replica.datacenter());
+        writes.extend(is_back.then_some(Write::MetaDelete { name: META_PAST }));
+        self.parts.store.commit(writes).await?;
+        replica.committed(&outputs.commit);
+        self.parts.past.send_if_modified(|past| is_back && past.take().is_some());
+        self.notice.send_replace(None);
+        self.show_notices();
+        self.notices.set(NoticeKind::Joins, None);
+        self.start(replica).await;
+        Ok(())
+    }
+}
+
+/// Reads Join Information, and finds its secret.
+fn opened(token: &str, password: Option<&str>) -> Result<(JoinInformation, Secret), NodeError> {
+    let information = JoinInformation::parse(token)?;
+    let secret = match (&information.secret, password) {
+        (Some(secret), _) => secret.clone(),
+        (None, Some(password)) => Secret::from_password(password)?,
+        (None, None) => return Err(NodeError::PasswordNeeded),
+    };
+    if !information.opens_with(&secret) {
+        return Err(TokenError::Password.into());
+    }
+    Ok((information, secret))
+}
+
+/// The error that a member gets when it tries to found or join a Data Center.
+pub(super) fn already_member(roster: &Roster, datacenter: DataCenterId) -> NodeError {
+    NodeError::AlreadyMember { name: roster.datacenter_name.clone(), id: datacenter }
+}
+
+/// Tells the mesh's gate that the node is becoming a member, for as long as this value lives.
+struct Entering<'a>(&'a watch::Sender<bool>);
+
+impl<'a> Entering<'a> {
+    fn begin(entering: &'a watch::Sender<bool>) -> Self {
+        entering.send_replace(true);
+        Self(entering)
+    }
+}
+
+impl Drop for Entering<'_> {
+    fn drop(&mut self) {
+        self.0.send_replace(false);
+    }
+}
+
+/// Dials seeds by the mesh.
+struct JoinDialler(Mesh);
+
+impl Dialler for JoinDialler {
+    async fn dial(&self, node: NodeId, address: Address) -> Result<Connection, NotDialled> {
+        self.0.dial_join(node, &[address]).await.map_err(|error| match error {
+            DialError::Full => NotDialled::Full,
+            error => NotDialled::Failed(error.to_string()),
+        })
+    }
+}

@@ -1,0 +1,201 @@
+//! Backups: this node makes one while it is a member, and founds a new Data Center out of one.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::slice;
+use std::sync::Arc;
+
+use peerage_api::backup::BackupContents;
+use peerage_cluster::roster::{Roster, datacenter_name, datacenter_path, member_path};
+use peerage_crdt::{
+    Actor, COMMIT_BYTES_MAX, DOCUMENT_BYTES_MAX, Edit, Outputs, Path as DocumentPath, Replica,
+    WriteError,
+};
+use peerage_host::clock::rfc3339;
+use peerage_model::access::Touch;
+use peerage_store::{
+    Image, Write, forget_received, keep_received, receive, received, strip_received,
+};
+use peerage_types::id::DataCenterId;
+use tokio::task::spawn_blocking;
+
+use super::disk::META_RESTORED;
+use super::{Node, NodeError};
+use crate::backup::{Anew, Backup};
+use crate::membership::Membership;
+use crate::replica::WriteFailure;
+
+/// How many documents are written together: as many as fit into one commit if each has its largest size.
+const TOGETHER: usize = COMMIT_BYTES_MAX / DOCUMENT_BYTES_MAX / 2;
+
+/// A Data Center that was founded out of a backup.
+pub struct Refounded {
+    /// The membership in it.
+    pub membership: Arc<Membership>,
+    /// What the backup holds.
+    pub backup: BackupContents,
+    /// What of it was left out, in words.
+    pub left_out: Vec<String>,
+    /// Where the backup is kept.
+    pub kept: PathBuf,
+}
+
+impl Node {
+    /// Makes a backup file of what this node holds of its Data Center, with the node's key where that is
+    /// asked for. The file is gone once it is closed.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn back_up(&self, actor: &Actor, with_identity: bool) -> Result<File, NodeError> {
+        let membership = self.membership().ok_or(NodeError::Standalone)?;
+        let key = with_identity.then(|| self.parts.key.clone());
+        let made = rfc3339(self.now().wall_ms);
+        let file = self.parts.store.back_up(self.id(), key, made).await?;
+        let datacenter = membership.roster().datacenter_name.clone();
+        let keys = if with_identity { ", with the keys of this node" } else { "" };
+        self.tell("backup", format!("{} made a backup of {datacenter}{keys}", actor.who));
+        Ok(file)
+    }
+
+    /// Takes a part of the backup that [`restore`](Self::restore) will read, behind the first `at` bytes.
+    /// Returns how many bytes are here.
+    ///
+    /// # Errors
+    /// [`NodeError`], such as that the node is no standalone one, or that other parts are missing.
+    pub async fn take_part(&self, at: u64, part: Vec<u8>) -> Result<u64, NodeError> {
+        let _turn = self.turning.try_lock().map_err(|_| NodeError::Turning)?;
+        self.receive(at, part).await
+    }
+
+    async fn receive(&self, at: u64, part: Vec<u8>) -> Result<u64, NodeError> {
+        self.check_standalone()?;
+        let folder = self.data_folder()?;
+        let whole = at + part.len() as u64;
+        let receiving = in_background(move || {
+            receive(&folder, at, &part).inspect_err(|_| forget_received(&folder))
+        });
+        let there = receiving.await??;
+        if there == whole { Ok(there) } else { Err(NodeError::OtherPart { at, there }) }
+    }
+
+    /// Founds a new Data Center with the settings, users, groups, roles and grants of a backup, whose last
+    /// part this is, behind its first `at` bytes.
+    ///
+    /// # Errors
+    /// [`NodeError`]; the node is standalone as before.
+    pub async fn restore(
+        &self,
+        name: Option<&str>,
+        at: u64,
+        part: Vec<u8>,
+        actor: Actor,
+    ) -> Result<Refounded, NodeError> {
+        let mut turn = self.turning.lock().await;
+        self.receive(at, part).await?;
+        let folder = self.data_folder()?;
+        let place = received(&folder);
+        let refounded = async {
+            let own = self.own_name()?;
+            let name = name.map(datacenter_name).transpose()?;
+            self.make_room(&mut turn).await?;
+            let (me, now, addresses) = (self.id(), self.now(), self.addresses());
+            let touch = Touch { by: me, actor: actor.clone(), at_ms: now.wall_ms };
+            let mut replica = Replica::new(
+                DataCenterId::founded(&me, now.wall_ms),
+                self.parts.key.clone(),
+                self.limits.clone(),
+            );
+            let data_folder = folder.clone();
+            let writing = in_background(move || {
+                let path = Path::new("that was sent");
+                let backup = Backup::read(&place).and_then(|backup| backup.whole(path))?;
+                // This host is another node, and has no use for the private keys of that one.
+                strip_received(&data_folder)?;
+                let name = name.unwrap_or_else(|| backup.roster.datacenter_name.clone());
+                let admission =
+                    Roster::default().admission(&me, &own, &addresses, None, now.wall_ms);
+                let founding = Roster::founding(&name, now.wall_ms);
+                let Anew { edits, left_out } = backup.anew(me, own.as_str(), &touch);
+                let first = [(datacenter_path(), founding), (member_path(&me), admission)];
+                let incarnation = rand::random();
+                let mut outputs = Outputs::default();
+                let mut write = |edits: &[(DocumentPath, Edit)]| {
+                    let written =
+                        replica.write_all(edits.to_vec(), touch.actor.clone(), incarnation, now)?;
+                    outputs.extend(written.1);
+                    Ok::<_, WriteError>(())
+                };
+                write(&first)?;
+                let refused = written_but(&edits, write)?;
+                Ok::<_, NodeError>((replica, outputs, backup.contents(), left_out, refused))
+            });
+            let (replica, outputs, backup, left_out, refused) = writing.await??;
+            self.enter(replica, &outputs).await?;
+            Ok::<_, NodeError>((backup, left_out, refused))
+        };
+        let refounded = refounded.await;
+        if refounded.is_err() {
+            forget_received(&folder);
+        }
+        let (backup, mut left_out, refused) = refounded?;
+        let at = rfc3339(self.now().wall_ms).replace(':', "");
+        // The Data Center stands, whatever becomes of the old history.
+        let kept = keep_received(&folder, &format!("restored-{at}")).unwrap_or_else(|error| {
+            tracing::warn!(%error, "the restored backup is kept only until the next start");
+            received(&folder)
+        });
+        left_out.extend(refused.iter().map(|(path, error)| {
+            format!("{error}; to read it: peerage settings get {path} --in {}", kept.display())
+        }));
+        let membership = self.membership().ok_or(NodeError::Standalone)?;
+        let (new, old) = (&membership.roster().datacenter_name, &backup.datacenter);
+        let made = backup.made.as_ref().map(|made| format!(" of {made}")).unwrap_or_default();
+        let message = format!("{} founded {new} out of a backup{made} of {old}", actor.who);
+        self.tell("restored", message);
+        Ok(Refounded { membership, backup, left_out, kept })
+    }
+
+    /// Tells once that this host became this node again out of a backup, while its agent did not run.
+    pub(super) async fn tell_of_return(&self, image: &Image) {
+        let Some(message) = image.meta.get(META_RESTORED) else { return };
+        self.tell("restored", String::from_utf8_lossy(message).into_owned());
+        let told = Write::MetaDelete { name: META_RESTORED };
+        if let Err(error) = self.parts.store.commit(vec![told]).await {
+            tracing::warn!(%error, "the return of this node is told again at its next start");
+        }
+    }
+
+    fn data_folder(&self) -> Result<PathBuf, NodeError> {
+        let place = self.parts.key_place.as_ref().ok_or(NodeError::NoKeyPlace)?;
+        Ok(place.folder.clone())
+    }
+}
+
+/// Writes the documents of a backup, but for settings that are refused: those are returned, with the reason.
+/// Two sides of a partition can make a document larger together than one write may, and the settings
+/// larger than their room.
+fn written_but(
+    edits: &[(DocumentPath, Edit)],
+    mut write: impl FnMut(&[(DocumentPath, Edit)]) -> Result<(), WriteError>,
+) -> Result<Vec<(DocumentPath, WriteError)>, WriteError> {
+    let mut refused = Vec::new();
+    for together in edits.chunks(TOGETHER) {
+        if write(together).is_ok() {
+            continue;
+        }
+        for edit in together {
+            match write(slice::from_ref(edit)) {
+                Err(error) if !edit.0.is_reserved() => refused.push((edit.0.clone(), error)),
+                written => written?,
+            }
+        }
+    }
+    Ok(refused)
+}
+
+/// Does work that takes long on a thread of its own.
+async fn in_background<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, NodeError> {
+    spawn_blocking(work).await.map_err(|_| WriteFailure::Stopping.into())
+}

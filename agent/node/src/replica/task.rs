@@ -1,0 +1,573 @@
+//! The task that owns the replica: it hands what is asked to the [`Desk`], which decides, and carries
+//! out what the desk answers: commits first, and only then publishes, pushes, acknowledges and tells.
+//!
+//! The task waits for the disk, and briefly for more to commit, but never for a peer: what it sends goes into queues that never block.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_crdt::desk::{Accepted, Bundle, Desk, GROUP_MAX, Next, Pacing, Speech};
+use peerage_crdt::{Actor, Agreed, Commit, Replica, SignedChange, WriteError};
+use peerage_host::clock::Clock;
+use peerage_types::id::NodeId;
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::time::{sleep, timeout};
+use tracing::{debug, error, warn};
+
+use super::handle::{
+    Acknowledged, Decision, Deferred, Progress, Push, ReplicaHandle, Request, WriteFailure,
+};
+use super::intake::Intake;
+use super::views::Views;
+use crate::replica::receipts::Receipts;
+
+/// How many requests may wait for the replica before callers are held up.
+const REQUESTS_MAX: usize = 1024;
+
+/// What keeps the replica's commits.
+pub trait Disk: Send + Sync + 'static {
+    /// Puts a commit on disk, all of it or nothing.
+    fn commit(&self, commit: &Commit) -> impl Future<Output = Result<(), Arc<str>>> + Send;
+
+    /// The replica that the disk holds: what the task goes on from after a failed commit.
+    fn reload(&self) -> impl Future<Output = Result<Replica, Arc<str>>> + Send;
+}
+
+/// Where the task sends what was committed.
+pub trait Outlet: Send + 'static {
+    /// Pushes changes to other nodes; with `receipt` they say when they have them on disk. `floor` is
+    /// the id of the floor on which this node stands. Never blocks.
+    fn push(&mut self, changes: &[SignedChange], receipt: bool, floor: u64);
+
+    /// Tells the watchers on this node.
+    fn tell(&mut self, changes: &[SignedChange]);
+
+    /// Tells the watchers on this node that trials ended which nobody had confirmed.
+    fn tell_ended(&mut self, trials: &[SignedChange]);
+}
+
+/// The task's state.
+pub struct ReplicaTask<D, O> {
+    desk: Desk<Deferred>,
+    disk: Arc<D>,
+    outlet: O,
+    receipts: Arc<Receipts>,
+    clock: Clock,
+    requests: mpsc::Receiver<Request>,
+    views: watch::Sender<Views>,
+    progress: watch::Sender<Progress>,
+    /// What watchers were told before its commit ended. The views follow it afterwards.
+    early: Vec<SignedChange>,
+    pacing: Pacing,
+    /// The changes that wait to be pushed, and the id of the floor on which they were committed.
+    bundle: (Bundle, u64),
+}
+
+impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
+    /// The task over a replica that the disk holds, and the handle to it. The outlet is made with
+    /// the views.
+    pub fn new(
+        replica: Replica,
+        disk: Arc<D>,
+        outlet: impl FnOnce(watch::Receiver<Views>) -> O,
+        receipts: Arc<Receipts>,
+        clock: Clock,
+    ) -> (Self, ReplicaHandle) {
+        let (sender, requests) = mpsc::channel(REQUESTS_MAX);
+        let (views, views_watch) = watch::channel(Views::of(&replica));
+        let (progress, progress_watch) = watch::channel(progress(&replica));
+        let outlet = outlet(views_watch.clone());
+        let handle = ReplicaHandle {
+            requests: sender,
+            views: views_watch,
+            progress: progress_watch,
+            refusing: watch::Sender::new(None),
+            closed: watch::Sender::new(false),
+            returning: Arc::new(Semaphore::new(1)),
+            bringing: Arc::default(),
+            intake: Arc::new(Intake::new(clock)),
+        };
+        let (desk, (early, pacing, bundle)) = (Desk::new(replica), Default::default());
+        let task = Self {
+            desk,
+            disk,
+            outlet,
+            receipts,
+            clock,
+            requests,
+            views,
+            progress,
+            early,
+            pacing,
+            bundle,
+        };
+        (task, handle)
+    }
+
+    /// Serves until every handle is gone.
+    ///
+    /// # Errors
+    /// When the disk fails and cannot even be read again.
+    pub async fn run(mut self) -> Result<(), Arc<str>> {
+        let mut gathered = Vec::with_capacity(GROUP_MAX);
+        while self.gather(&mut gathered).await {
+            while let Some(next) = self.next(&mut gathered).await {
+                let speech = match next {
+                    Next::Speak(speech) => speech,
+                    Next::Commit(commit) => match self.commit(&commit, &mut gathered).await {
+                        Ok(()) => {
+                            let took = self.pacing.end(self.clock.now().mono);
+                            self.bundle.0.note_commit(took);
+                            self.desk.committed()
+                        }
+                        Err(cause) => {
+                            self.fail(cause).await?;
+                            continue;
+                        }
+                    },
+                };
+                self.speak(speech);
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for requests and decides on them. `false` when nobody is left to ask.
+    async fn gather(&mut self, gathered: &mut Vec<Request>) -> bool {
+        let due = self.desk.overdue_at().into_iter().chain(self.bundle.0.due()).min();
+        let wait = due.map(|due| due.saturating_sub(self.clock.now().mono));
+        tokio::select! {
+            some = self.requests.recv_many(gathered, GROUP_MAX) => {
+                self.decide(gathered);
+                some > 0
+            }
+            // `next` asks the desk then, tells what is overdue, and pushes what is due.
+            () = after(wait) => true,
+        }
+    }
+
+    /// What is to be done next. Changes that have waited too long by now for the rest of their
+    /// commit are told without it.
+    async fn next(&mut self, gathered: &mut Vec<Request>) -> Option<Next<Deferred>> {
+        self.linger(gathered).await;
+        self.pacing.begin(self.clock.now().mono);
+        let overdue = self.desk.tell_overdue(self.clock.now());
+        if let Some(change) = overdue.first() {
+            let (changes, node) = (overdue.len(), change.dot.writer.node.short());
+            warn!(changes, %node, "the rest of what was written together did not come: shown without");
+        }
+        self.desk.proceed()
+    }
+
+    /// Pushes what is due, tells watchers what need not wait for the disk, and decides on more requests while
+    /// the commit may wait.
+    async fn linger(&mut self, gathered: &mut Vec<Request>) {
+        let since = self.clock.now().mono;
+        loop {
+            self.push_what_is_due();
+            let early = self.desk.tell_early();
+            if !early.is_empty() {
+                self.outlet.tell(&early);
+                self.early.extend(early);
+            }
+            let until = self.pacing.until(since, self.desk.is_silent());
+            let (now, room) = (self.clock.now().mono, self.desk.room());
+            if until <= now || room == 0 {
+                return;
+            }
+            let wait = self.bundle.0.due().map_or(until, |due| due.min(until)).saturating_sub(now);
+            match timeout(wait, self.requests.recv_many(gathered, room)).await {
+                Ok(0) => return,
+                Ok(_) => self.decide(gathered),
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Commits, and meanwhile decides on the requests that come in.
+    async fn commit(
+        &mut self,
+        commit: &Commit,
+        gathered: &mut Vec<Request>,
+    ) -> Result<(), Arc<str>> {
+        let disk = self.disk.clone();
+        let mut committing = std::pin::pin!(disk.commit(commit));
+        loop {
+            let room = self.desk.room();
+            let due = self.bundle.0.due().map(|due| due.saturating_sub(self.clock.now().mono));
+            tokio::select! {
+                biased;
+                outcome = &mut committing => return outcome,
+                () = after(due) => self.push_bundle(),
+                some = self.requests.recv_many(gathered, room), if room > 0 => {
+                    self.decide(gathered);
+                    if some == 0 {
+                        return committing.await;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Decides on requests, in the order in which they came.
+    fn decide(&mut self, gathered: &mut Vec<Request>) {
+        for request in gathered.drain(..) {
+            self.decide_one(request);
+        }
+    }
+
+    fn decide_one(&mut self, request: Request) {
+        match request {
+            Request::Transact { .. } => {}
+            Request::Merge { push: Some(Push { receipt: false, .. }), .. } => self.pacing.push(),
+            // A read hurries, too: what it shows should still be there after a stop.
+            _ => self.pacing.hurry(),
+        }
+        let (desk, now) = (&mut self.desk, self.clock.now());
+        match request {
+            Request::Transact { decision, actor, receipt, reply } => {
+                match self.transact(decision, actor, receipt) {
+                    Err(error) => drop(reply.send(Err(error.into()))),
+                    Ok(acknowledged) => {
+                        self.desk.answer_after_commit(acknowledgement(reply, acknowledged));
+                    }
+                }
+            }
+            Request::Merge { changes, relay, proof, push, reply } => {
+                if let Some(push) = push {
+                    self.bundle.0.note_company(push.from);
+                }
+                let all = match proof {
+                    true => desk.merge_proof(changes, relay, now),
+                    false => {
+                        push.is_none_or(|push| desk.replica().floor().rests_on(push.floor))
+                            && desk.merge(changes, relay, now)
+                    }
+                };
+                for error in desk.testify(rand::random, now) {
+                    warn!(%error, "a member signed two changes as one, and that could not be written down");
+                }
+                desk.answer_after_commit(acknowledgement(reply, all));
+            }
+            Request::Agree { cut, reply } => {
+                let agreed = desk.agree(&cut);
+                desk.answer_after_commit(acknowledgement(reply, agreed));
+            }
+            Request::Add { cuts, reply } => {
+                let roster = self.views.borrow().roster.clone();
+                let me = desk.replica().node_id();
+                let others: Vec<NodeId> = roster.others(me).collect();
+                let mut add = |agreed: &Agreed| agreed.is_by_all(&me, &others) && desk.add(agreed);
+                let all = cuts.iter().filter(|agreed| !add(agreed)).count() == 0;
+                desk.answer_after_commit(acknowledgement(reply, all));
+            }
+            Request::TakeOver { holdings, reply } => {
+                desk.take_over(holdings, now, acknowledgement(reply, ()));
+            }
+            Request::Absorb { seen, reply } => {
+                desk.absorb(&seen);
+                let is_proven = !desk.replica().is_unproven(&seen);
+                desk.answer_after_commit(acknowledgement(reply, is_proven));
+            }
+            Request::Flush { reply } => {
+                self.bundle.0.end_waiting();
+                self.push_bundle();
+                let _ = reply.send(());
+            }
+            Request::Compact { reply } => {
+                let forgotten = desk.compact();
+                desk.answer_after_commit(acknowledgement(reply, forgotten));
+            }
+            Request::Query(query) => {
+                let reply = query(desk.signed_replica());
+                if let Some(reply) = desk.answer_read(reply) {
+                    reply(&Ok(()));
+                }
+            }
+        }
+    }
+
+    /// Decides on what to write, and writes it.
+    fn transact(
+        &mut self,
+        decision: Decision,
+        actor: Actor,
+        receipt: bool,
+    ) -> Result<Option<Acknowledged>, WriteError> {
+        let replica = self.desk.replica();
+        let decided = self.views.borrow().after(replica, replica.untold_records());
+        let Some(edits) = decision(replica, &decided) else {
+            self.pacing.hurry();
+            return Ok(None);
+        };
+        self.pacing.write();
+        let now = self.clock.now();
+        let accepted = self.desk.write(edits, actor, rand::random(), receipt, now)?;
+        let Accepted { written, asked } = accepted;
+        let receipts = receipt.then(|| self.receipts.expect(asked));
+        Ok(Some(Acknowledged { written, receipts }))
+    }
+
+    /// Publishes, pushes, acknowledges and tells what is on disk now, in this order.
+    fn speak(&mut self, speech: Speech<Deferred>) {
+        let Speech { news, ended, push, ask, replies, stored, anew } = speech;
+        let (replica, early) = (self.desk.replica(), std::mem::take(&mut self.early));
+        let changed = news.iter().chain(&ended).chain(&early).map(|change| &change.path);
+        let views = match anew {
+            true => Views::of(replica),
+            false => self.views.borrow().after(replica, changed),
+        };
+        let floor = replica.stored_floor().mark().id;
+        // What waits leaves before the views change: a member that this commit removes is sent the
+        // first push after that, which must have its removal.
+        if !ask.is_empty() || floor != self.bundle.1 {
+            self.push_bundle();
+            self.bundle.1 = floor;
+        }
+        self.publish(views);
+        self.bundle.0.add(self.desk.replica().node_id(), push, self.clock.now().mono);
+        if ask.is_empty() {
+            self.push_what_is_due();
+        } else {
+            self.push_bundle();
+            self.outlet.push(&ask, true, floor);
+        }
+        replies.into_iter().for_each(|reply| reply(&Ok(())));
+        if !news.is_empty() {
+            self.outlet.tell(&news);
+        }
+        if !ended.is_empty() {
+            self.outlet.tell_ended(&ended);
+        }
+        if stored {
+            self.progress.send_replace(progress(self.desk.replica()));
+        }
+    }
+
+    fn push_what_is_due(&mut self) {
+        if self.bundle.0.due().is_some_and(|due| due <= self.clock.now().mono) {
+            self.push_bundle();
+        }
+    }
+
+    fn push_bundle(&mut self) {
+        let (bundle, floor) = &mut self.bundle;
+        let changes = self.desk.unbundle(bundle, self.clock.now().mono);
+        if !changes.is_empty() {
+            self.outlet.push(&changes, false, *floor);
+        }
+    }
+
+    fn publish(&self, views: Views) {
+        self.views.send_if_modified(|current| {
+            let news = !views.are(current);
+            *current = views;
+            news
+        });
+    }
+
+    /// Tells all who waited that the disk failed, and goes on from the replica that the disk holds.
+    async fn fail(&mut self, cause: Arc<str>) -> Result<(), Arc<str>> {
+        // The failure is told as a notice, and to each caller that waited.
+        debug!(%cause, "a commit failed; nothing of it holds");
+        let outcome = Err(cause);
+        self.desk.failed().into_iter().for_each(|reply| reply(&outcome));
+        let reloaded = self.disk.reload().await;
+        let reloaded = reloaded.inspect_err(|cause| error!(%cause, "the disk cannot be read"))?;
+        let untold = self.desk.reloaded(reloaded);
+        self.publish(Views::of(self.desk.replica()));
+        if !untold.is_empty() {
+            self.outlet.tell(&untold);
+        }
+        self.progress.send_replace(progress(self.desk.replica()));
+        Ok(())
+    }
+}
+
+fn acknowledgement<T: Send + 'static>(
+    reply: oneshot::Sender<Result<T, WriteFailure>>,
+    outcome: T,
+) -> Deferred {
+    Box::new(move |committed| {
+        let _ = reply.send(committed.clone().map(|()| outcome).map_err(WriteFailure::Disk));
+    })
+}
+
+/// Returns after this time; never if there is none.
+async fn after(wait: Option<Duration>) {
+    match wait {
+        Some(wait) => sleep(wait).await,
+        None => pending().await,
+    }
+}
+
+fn progress(replica: &Replica) -> Progress {
+    let (floor, largest_writer) = (replica.stored_floor(), replica.largest_writer());
+    Progress {
+        digest: replica.digest(),
+        room: replica.room(),
+        writers: replica.durable_vector().len(),
+        changes: replica.durable_vector().iter().map(|(_, seq)| seq).sum(),
+        cuts: floor.mark().cuts,
+        largest_writer,
+        is_flooded: largest_writer.is_some_and(|(node, _)| replica.is_flooded_by(&node)),
+        twice: replica.signed_twice().clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_cluster::roster::{NodeName, Roster, member_path};
+    use peerage_crdt::{Edit, Limits, Path};
+    use peerage_types::id::{DataCenterId, NodeId};
+    use peerage_types::identity::Keypair;
+
+    use super::*;
+    use crate::replica::handle::{Edits, Untransacted};
+    use crate::replica::memory;
+
+    fn actor() -> Actor {
+        Actor { who: "root".into(), via: "test".into() }
+    }
+
+    fn serve() -> ReplicaHandle {
+        let key = Keypair::from_seed([1; 32]);
+        let replica = Replica::new(DataCenterId([1; 16]), key, Limits::default());
+        memory::serve(replica, Clock::start())
+    }
+
+    /// Two admissions that had looked at the roster before either was written took the same name. A
+    /// lock kept them apart, but only where both callers took it.
+    #[tokio::test]
+    async fn of_two_that_decide_at_once_the_second_sees_what_the_first_decided() {
+        let (replica, taken): (_, NodeName) = (serve(), "pve-1".parse().unwrap());
+        let admit = |n: u8| {
+            let (id, name) = (NodeId([n; 32]), taken.clone());
+            let decide = move |_: &Replica, views: &Views| {
+                let roster = &views.roster;
+                if let Some(holder) = roster.holder_of(name.as_str()) {
+                    return Err(holder.id);
+                }
+                Ok((id, vec![(member_path(&id), roster.admission(&id, &name, &[], None, 1))]))
+            };
+            replica.transact(actor(), false, decide)
+        };
+        let (first, second) = tokio::join!(admit(1), admit(2));
+        let (first, acknowledged) = first.expect("nobody had the name");
+        assert!(acknowledged.written[0].change.is_some());
+        assert!(matches!(second, Err(Untransacted::Decided(holder)) if holder == first));
+        assert_eq!(replica.views().borrow().roster.count(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_transaction_is_on_disk_and_in_the_views_as_a_whole_when_it_returns() {
+        let replica = serve();
+        let mut views = replica.views();
+        views.mark_unchanged();
+        let decide = |_: &Replica, _: &Views| {
+            let name = |n: u8| format!("pve-{n}").parse().expect("a name");
+            let admit = |n: u8| {
+                let id = NodeId([n; 32]);
+                (member_path(&id), Roster::default().admission(&id, &name(n), &[], None, 1))
+            };
+            Ok::<_, ()>(((), (1..=3).map(admit).collect()))
+        };
+        let ((), acknowledged) = replica.transact(actor(), false, decide).await.unwrap();
+        assert_eq!(acknowledged.written.len(), 3);
+        assert!(views.has_changed().unwrap());
+        assert_eq!(views.borrow_and_update().roster.count(), 3);
+        let nothing = replica.transact(actor(), false, |_, _| Ok::<_, ()>((7, Edits::new()))).await;
+        let (answer, acknowledged) = nothing.unwrap();
+        assert!(answer == 7 && acknowledged.written.is_empty() && !views.has_changed().unwrap());
+    }
+
+    /// A disk on which each commit takes so long that a bundle waits longer than the next commit.
+    struct Slow;
+
+    impl Disk for Slow {
+        async fn commit(&self, _: &Commit) -> Result<(), Arc<str>> {
+            sleep(Duration::from_millis(50)).await;
+            Ok(())
+        }
+
+        async fn reload(&self) -> Result<Replica, Arc<str>> {
+            Err("nothing was kept".into())
+        }
+    }
+
+    /// The paths of each push, and how many members the views showed then.
+    type Pushed = (Vec<String>, usize);
+
+    struct Recorder(watch::Receiver<Views>, mpsc::UnboundedSender<Pushed>);
+
+    impl Outlet for Recorder {
+        fn push(&mut self, changes: &[SignedChange], _: bool, _: u64) {
+            let paths = changes.iter().map(|change| change.path.to_string()).collect();
+            let _ = self.1.send((paths, self.0.borrow().roster.count()));
+        }
+
+        fn tell(&mut self, _: &[SignedChange]) {}
+
+        fn tell_ended(&mut self, _: &[SignedChange]) {}
+    }
+
+    async fn write(replica: &ReplicaHandle, receipt: bool, edit: fn(&Roster) -> (Path, Edit)) {
+        let decide = move |_: &Replica, views: &Views| Ok::<_, ()>(((), vec![edit(&views.roster)]));
+        replica.transact(actor(), receipt, decide).await.unwrap();
+    }
+
+    const OTHER: NodeId = NodeId([2; 32]);
+
+    /// A node with one other member, whose write of `x/waits` waits in a bundle.
+    async fn with_a_bundle() -> (ReplicaHandle, mpsc::UnboundedReceiver<Pushed>) {
+        let key = Keypair::from_seed([1; 32]);
+        let replica = Replica::new(DataCenterId([1; 16]), key, Limits::default());
+        let (record, mut pushes) = mpsc::unbounded_channel();
+        let (outlet, clock) = (|views| Recorder(views, record), Clock::start_at(1_000_000));
+        let (task, replica) =
+            ReplicaTask::new(replica, Arc::new(Slow), outlet, Arc::default(), clock);
+        tokio::spawn(task.run());
+        write(&replica, false, |roster| {
+            (member_path(&OTHER), roster.admission(&OTHER, &"pve-2".parse().unwrap(), &[], None, 1))
+        })
+        .await;
+        assert_eq!(pushes.try_recv().unwrap().1, 1);
+        let floor = replica.read(|it| it.floor().mark().id).await.unwrap();
+        let push = Push { from: OTHER, floor, receipt: false };
+        replica.merge_pushed(Vec::new(), false, push).await.unwrap();
+        write(&replica, false, |_| {
+            let set = [("f".parse().unwrap(), 1.into())].into();
+            ("x/waits".parse().unwrap(), Edit { set, ..Edit::default() })
+        })
+        .await;
+        assert!(pushes.try_recv().is_err(), "it waits");
+        (replica, pushes)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_bundle_leaves_by_itself_and_at_once_when_the_node_stops() {
+        let (_replica, mut pushes) = with_a_bundle().await;
+        let pushed = timeout(Duration::from_millis(500), pushes.recv()).await;
+        assert_eq!(pushed.unwrap().unwrap().0, ["x/waits"]);
+
+        let (replica, mut pushes) = with_a_bundle().await;
+        replica.flush().await;
+        assert_eq!(pushes.try_recv().unwrap().0, ["x/waits"]);
+    }
+
+    /// A member that is out gets one more push, and no further one.
+    #[tokio::test(start_paused = true)]
+    async fn the_first_push_without_a_member_has_its_removal_also_where_a_bundle_waited() {
+        for receipt in [false, true] {
+            let (replica, mut pushes) = with_a_bundle().await;
+            let removal = |roster: &Roster| {
+                (member_path(&OTHER), roster.removal(Keypair::from_seed([1; 32]).node_id(), 2))
+            };
+            write(&replica, receipt, removal).await;
+            let mut pushed = std::iter::from_fn(|| pushes.try_recv().ok());
+            let (paths, _) = pushed.find(|(_, members)| *members == 0).expect("it is out");
+            assert!(paths.contains(&member_path(&OTHER).to_string()), "{paths:?}");
+        }
+    }
+}

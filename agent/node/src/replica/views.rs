@@ -1,0 +1,166 @@
+//! Views: values that are read out of the replica's documents and follow them, such as the roster.
+//!
+//! All views are published together, as of one commit, so that no reader sees the members of one
+//! moment and the rights of another.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use peerage_cluster::roster::Roster;
+use peerage_cluster::secrets::{Epochs, is_epoch};
+use peerage_crdt::{Path, Replica};
+use peerage_model::access::Access;
+use peerage_model::certs::Catalog;
+use peerage_model::guests::Marks;
+
+/// A value that is read out of documents.
+pub trait View: PartialEq + Sized {
+    /// Whether the view reads the document at this path.
+    fn reads(path: &Path) -> bool;
+
+    /// Reads the view out of the replica.
+    fn of(replica: &Replica) -> Self;
+
+    /// The view after the documents at these paths have changed. The view [`reads`](Self::reads)
+    /// each of them.
+    fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self;
+}
+
+impl View for Roster {
+    fn reads(path: &Path) -> bool {
+        path.is_reserved()
+            && !Access::reads(path)
+            && !is_epoch(path)
+            && !Catalog::reads(path)
+            && !Marks::reads(path)
+    }
+
+    fn of(replica: &Replica) -> Self {
+        Self::of(replica)
+    }
+
+    fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self {
+        self.after(replica, changed.iter().copied())
+    }
+}
+
+impl View for Access {
+    fn reads(path: &Path) -> bool {
+        Self::reads(path)
+    }
+
+    fn of(replica: &Replica) -> Self {
+        Self::of(replica)
+    }
+
+    fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self {
+        self.after(replica, changed.iter().copied())
+    }
+}
+
+impl View for Epochs {
+    fn reads(path: &Path) -> bool {
+        is_epoch(path)
+    }
+
+    fn of(replica: &Replica) -> Self {
+        Self::of(replica)
+    }
+
+    fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self {
+        self.after(replica, changed.iter().copied())
+    }
+}
+
+impl View for Catalog {
+    fn reads(path: &Path) -> bool {
+        Self::reads(path)
+    }
+
+    fn of(replica: &Replica) -> Self {
+        Self::of(replica)
+    }
+
+    fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self {
+        self.after(replica, changed.iter().copied())
+    }
+}
+
+impl View for Marks {
+    fn reads(path: &Path) -> bool {
+        Self::reads(path)
+    }
+
+    fn of(replica: &Replica) -> Self {
+        Self::of(replica)
+    }
+
+    fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self {
+        self.after(replica, changed.iter().copied())
+    }
+}
+
+/// All views, as of one commit. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Views {
+    /// The members, and the invitations.
+    pub roster: Arc<Roster>,
+    /// Who may do what.
+    pub access: Arc<Access>,
+    /// The epochs of secrets.
+    pub epochs: Arc<Epochs>,
+    /// The certificates.
+    pub certs: Arc<Catalog>,
+    /// The tags, and the nodes in maintenance.
+    pub marks: Arc<Marks>,
+}
+
+impl Views {
+    /// Reads all views.
+    pub fn of(replica: &Replica) -> Self {
+        Self {
+            roster: Arc::new(View::of(replica)),
+            access: Arc::new(View::of(replica)),
+            epochs: Arc::new(View::of(replica)),
+            certs: Arc::new(View::of(replica)),
+            marks: Arc::new(View::of(replica)),
+        }
+    }
+
+    /// The views after the documents at these paths have changed. What did not change is shared.
+    pub fn after<'p>(
+        &self,
+        replica: &Replica,
+        changed: impl Iterator<Item = &'p Path> + Clone,
+    ) -> Self {
+        Self {
+            roster: after(&self.roster, replica, changed.clone()),
+            access: after(&self.access, replica, changed.clone()),
+            epochs: after(&self.epochs, replica, changed.clone()),
+            certs: after(&self.certs, replica, changed.clone()),
+            marks: after(&self.marks, replica, changed),
+        }
+    }
+
+    /// Whether nothing differs from the views `before`, of which these were made.
+    pub(super) fn are(&self, before: &Self) -> bool {
+        Arc::ptr_eq(&self.roster, &before.roster)
+            && Arc::ptr_eq(&self.access, &before.access)
+            && Arc::ptr_eq(&self.epochs, &before.epochs)
+            && Arc::ptr_eq(&self.certs, &before.certs)
+            && Arc::ptr_eq(&self.marks, &before.marks)
+    }
+}
+
+fn after<'p, V: View>(
+    view: &Arc<V>,
+    replica: &Replica,
+    changed: impl Iterator<Item = &'p Path>,
+) -> Arc<V> {
+    let changed: BTreeSet<&Path> = changed.filter(|path| V::reads(path)).collect();
+    if changed.is_empty() {
+        return view.clone();
+    }
+    let next = view.after(replica, &changed);
+    if **view == next { view.clone() } else { Arc::new(next) }
+}

@@ -1,0 +1,220 @@
+//! The caller itself, and the sessions in which people are signed in.
+
+use std::collections::BTreeSet;
+
+use peerage_api::access::{
+    self as api, EndSession, GetSelf, Held, LinkMade, ListSessions, MakeLink, Myself,
+};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_crdt::{Edit, Path};
+use peerage_host::clock::rfc3339;
+use peerage_model::access::{
+    Bearer, Caller, LASTS_MAX, Resource, Subject, Verb, decide, holds_everywhere,
+};
+use peerage_services::access::Seen;
+use peerage_types::address::Address;
+use peerage_types::id::{SessionId, UserId};
+use tracing::warn;
+
+use super::users::{changing, codes_left, signed_out};
+use super::writing::{Sight, nobody, write, write_unjudged};
+use crate::api::members::host_in_url;
+use crate::api::{Agent, Answer, List, Serve, WebStanding};
+
+impl Serve<GetSelf> for Agent {
+    async fn serve(&self, caller: &Caller, _: GetSelf) -> Answer<Myself> {
+        let policy = self.sign_in.rights().policy();
+        let held = |verb: Verb| {
+            let everywhere = holds_everywhere(&policy, caller, verb);
+            let on = if everywhere { Resource::Root } else { Resource::Anywhere };
+            let decision = decide(&policy, caller, verb.on(on));
+            let reason = decision.allows().then(|| decision.reason(&policy))?;
+            Some(Held { right: verb.to_string(), everywhere, reason })
+        };
+        Ok(Myself {
+            name: caller.to_string(),
+            via: caller.actor().via,
+            user: caller.user().is_some(),
+            codes: caller.user().and_then(|user| codes_left(policy.access.account(&user.id)?)),
+            rights: Verb::ALL.into_iter().filter_map(held).collect(),
+        })
+    }
+}
+
+impl Serve<MakeLink> for Agent {
+    async fn serve(&self, caller: &Caller, _: MakeLink) -> Answer<LinkMade> {
+        let not_served = |why: &str| {
+            ApiError::new(ErrorCode::Refused, format!("this agent serves no pages: {why}"))
+        };
+        let address = match &self.web {
+            WebStanding::Serving { address, certificate } => {
+                certificate.current().await.map_err(|error| {
+                    not_served(&error.to_string())
+                        .hint("mend what web_certificate and web_key name, and try again")
+                })?;
+                *address
+            }
+            WebStanding::Off => {
+                return Err(not_served("`web` is off in its configuration")
+                    .hint("take `web = \"off\"` away, and restart the agent"));
+            }
+            WebStanding::Failed(why) => {
+                return Err(not_served(why)
+                    .hint("set `web` to another ADDRESS:PORT, and restart the agent"));
+            }
+        };
+        let (secret, expires_ms) = self.sign_in.make_link(caller).ok_or_else(|| {
+            let message = "a sign-in link is for whoever asks on the host itself";
+            ApiError::new(ErrorCode::Refused, message).hint("run `peerage ui` on the host")
+        })?;
+        let mut hosts: Vec<String> = match address.ip().is_unspecified() {
+            true => self.node.addresses().iter().map(host_in_url).collect(),
+            false => vec![host_in_url(&Address::Ip(address))],
+        };
+        hosts.dedup();
+        if hosts.is_empty() {
+            hosts.push("localhost".to_owned());
+        }
+        // The secret stands behind the '#', which browsers send to nobody and no log holds.
+        let port = address.port();
+        let mut urls =
+            hosts.into_iter().map(|host| format!("https://{host}:{port}/sign-in#{secret}"));
+        let url = urls.next().unwrap_or_default();
+        Ok(LinkMade { url, others: urls.collect(), expires: rfc3339(expires_ms) })
+    }
+}
+
+/// Whose sessions are meant.
+enum Whose {
+    /// Those of a user of the Data Center.
+    User(UserId),
+    /// Those of a user of this host.
+    Local(u32),
+    /// None: the caller is a user of another host.
+    Nobodys,
+}
+
+impl Whose {
+    fn of(caller: &Caller) -> Self {
+        match (caller, caller.user()) {
+            (_, Some(user)) => Self::User(user.id),
+            (Caller::Process(process), None) => Self::Local(process.uid),
+            _ => Self::Nobodys,
+        }
+    }
+
+    fn has(&self, seen: &Seen) -> bool {
+        match (self, &seen.ticket.bearer) {
+            (Self::User(wanted), Bearer::User { id, .. }) => wanted == id,
+            (Self::Local(wanted), Bearer::Local { uid, .. }) => wanted == uid,
+            _ => false,
+        }
+    }
+}
+
+impl Agent {
+    /// The sessions of a user, or else of the caller, as far as the nodes that answer have seen them;
+    /// the one that was used last first.
+    async fn sessions_of(
+        &self,
+        caller: &Caller,
+        user: Option<&str>,
+    ) -> Answer<(Whose, Vec<api::Session>)> {
+        let policy = self.sign_in.rights().policy();
+        let wanted = match user {
+            Some(name) => {
+                let account = policy.access.account_named(name);
+                Whose::User(account.ok_or_else(|| nobody("user", name))?.id)
+            }
+            None => Whose::of(caller),
+        };
+        let (node, current) = (self.node.name(), caller.session());
+        let seen = self.sign_in.sessions().into_iter().filter(|seen| wanted.has(seen));
+        let mut sessions: Vec<_> = seen.map(|seen| shown(&seen, &node, current)).collect();
+        if let Whose::User(id) = &wanted {
+            let path = format!("access/sessions?user={id}");
+            let told = self.listed_by_others(caller, &path, |_| true).await;
+            sessions.extend(told.into_iter().map(|(_, session)| session));
+        }
+        // Times of this form sort as texts. Of one session the latest use counts.
+        sessions.sort_by(|a, b| b.used.cmp(&a.used));
+        let mut told = BTreeSet::new();
+        sessions.retain(|session| told.insert(session.id.clone()));
+        Ok((wanted, sessions))
+    }
+}
+
+fn shown(seen: &Seen, node: &str, current: Option<SessionId>) -> api::Session {
+    let times = seen.ticket.times;
+    api::Session {
+        id: seen.ticket.session.to_string(),
+        name: seen.name.clone(),
+        current: current == Some(seen.ticket.session),
+        begun: rfc3339(times.begun_ms),
+        used: rfc3339(seen.used_ms),
+        ends: rfc3339(times.ends_ms()),
+        address: Some(seen.from.address.to_string()),
+        browser: seen.from.browser.clone(),
+        node: node.to_owned(),
+    }
+}
+
+impl Serve<ListSessions> for Agent {
+    async fn serve(&self, caller: &Caller, request: ListSessions) -> Answer<List<api::Session>> {
+        Ok(List::made(self.sessions_of(caller, request.user.as_deref()).await?.1))
+    }
+}
+
+impl Serve<EndSession> for Agent {
+    async fn serve(&self, caller: &Caller, request: EndSession) -> Answer<api::Session> {
+        let (whose, mut sessions) = self.sessions_of(caller, request.user.as_deref()).await?;
+        sessions.retain(|session| request.id.len() >= 8 && session.id.starts_with(&request.id));
+        let session = match (sessions.pop(), sessions.pop()) {
+            (Some(session), None) => session,
+            (one, _) => {
+                let many = one.map_or("no", |_| "more than one");
+                let message = format!("the nodes know of {many} such session: {:?}", request.id);
+                return Err(ApiError::new(ErrorCode::NotFound, message)
+                    .hint("`peerage user sessions --json` lists them with their whole ids"));
+            }
+        };
+        let id = session.id.parse().map_err(|_| {
+            ApiError::new(ErrorCode::Internal, format!("{} is no id of a session", session.id))
+        })?;
+        if let Whose::User(user) = whose {
+            // From here on this user is meant, whoever else may take the name.
+            let named = request.user.map(|_| user.to_string());
+            let request = EndSession { user: named, ..request };
+            write(self, caller, request, move |sight, _| Ok(((), vec![ending(sight, user, id)])))
+                .await?;
+        }
+        self.sign_in.end(id);
+        Ok(session)
+    }
+}
+
+/// The edit that ends a session on all nodes.
+fn ending(sight: &Sight<'_>, user: UserId, session: SessionId) -> (Path, Edit) {
+    // However long it has lasted, it would be over by then.
+    let ends_ms = sight.touch.at_ms.saturating_add(LASTS_MAX.as_millis() as u64);
+    match sight.access.ending(session, ends_ms, sight.touch.at_ms) {
+        Some(edit) => (Subject::Ended.path(), edit),
+        // So many were ended one by one today that no more can be recorded.
+        None => changing(sight, user, &signed_out()),
+    }
+}
+
+impl Agent {
+    /// Ends the session in which a caller asks, if it asks in one: everyone may do that. Where the other
+    /// nodes cannot be told now, this node still refuses it.
+    pub async fn sign_out(&self, caller: &Caller) {
+        let Some(session) = caller.session() else { return };
+        self.sign_in.end(session);
+        // The session of a user of this host holds here alone.
+        let Whose::User(user) = Whose::of(caller) else { return };
+        let end = move |sight: &Sight<'_>| Ok(((), vec![ending(sight, user, session)]));
+        if let Err(error) = write_unjudged(self, caller, end).await {
+            warn!(%error, "only this node knows that a session was ended");
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! API tokens: made, listed and revoked.
+
+use peerage_api::access::{self as api, CreateToken, CreatedToken, ListTokens, RevokeToken};
+use peerage_api::{ApiError, ErrorCode, Span};
+use peerage_cluster::roster::Roster;
+use peerage_host::clock::rfc3339;
+use peerage_model::access::{Access, ApiToken, Caller, Policy, SCOPES_MAX, Scope, Subject, Token};
+use peerage_types::id::TokenId;
+
+use super::users::{ends_ms, meant};
+use super::writing::{Sight, free_name, nobody, write};
+use crate::api::{Agent, Answer, List, Serve};
+
+/// How long a token lasts if nobody says otherwise.
+const LASTS_S: u64 = 90 * 24 * 3600;
+
+impl Serve<ListTokens> for Agent {
+    async fn serve(&self, _: &Caller, _: ListTokens) -> Answer<List<api::Token>> {
+        let policy = self.sign_in.rights().policy();
+        let mut tokens: Vec<_> =
+            policy.access.tokens().map(|token| shown(token, &policy)).collect();
+        tokens.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(List::made(tokens))
+    }
+}
+
+fn shown(token: &Token, policy: &Policy) -> api::Token {
+    let Policy { access, roster, .. } = policy;
+    api::Token {
+        name: token.name.shown.clone(),
+        id: token.id.to_string(),
+        user: access.name_of(&token.user),
+        scopes: token.scopes.iter().map(|scope| access.name_of_scope(scope, roster)).collect(),
+        created: rfc3339(token.made_ms),
+        expires: token.expires_ms.map(rfc3339),
+        // Uses are recorded by the hour.
+        used: token.used_ms.map(|used_ms| rfc3339(used_ms.max(token.made_ms))),
+    }
+}
+
+/// A scope as a request names it.
+fn scope(text: &str, access: &Access, roster: &Roster) -> Answer<Scope> {
+    match text {
+        "read" => return Ok(Scope::Read),
+        "all" => return Ok(Scope::All),
+        _ => {}
+    }
+    let wrong = |message: String| {
+        ApiError::new(ErrorCode::BadRequest, message)
+            .hint("write read, all, or ROLE@PATH, such as SettingsEditor@/settings/storage")
+    };
+    // A role's name may hold an '@', and a path begins with '/'.
+    let at = text.find("@/").ok_or_else(|| wrong(format!("{text:?} is no scope")))?;
+    let (role, path) = (&text[..at], &text[at + 1..]);
+    let role = access.role_named(role).ok_or_else(|| nobody("role", role))?;
+    let place = access.place(path, roster).map_err(|error| wrong(error.to_string()))?;
+    Ok(Scope::Role(role, place))
+}
+
+impl Serve<CreateToken> for Agent {
+    async fn serve(&self, caller: &Caller, mut request: CreateToken) -> Answer<CreatedToken> {
+        if request.scopes.len() > SCOPES_MAX {
+            let message = format!("a token has {SCOPES_MAX} scopes at most");
+            return Err(ApiError::new(ErrorCode::BadRequest, message));
+        }
+        self.confirm_own(caller, &mut request.user, request.current.take()).await?;
+        let token = ApiToken::new(TokenId(rand::random()), rand::random());
+        let (id, text) = (token.id, token.text());
+        let decide = move |sight: &Sight<'_>, request| {
+            let CreateToken { name, user, scopes, ttl, .. } = request;
+            let (access, roster) = (sight.access, &sight.policy.roster);
+            let user = meant(access, &user)?.id;
+            let taken = access.tokens().map(|token| token.name.shown.as_str());
+            let name = free_name(&name, "token", taken)?;
+            let scopes: Vec<Scope> = match scopes.is_empty() {
+                true => vec![Scope::Read],
+                false => {
+                    scopes.iter().map(|text| scope(text, access, roster)).collect::<Answer<_>>()?
+                }
+            };
+            let expires_ms =
+                ends_ms(ttl.unwrap_or_else(|| Span::seconds(LASTS_S)), sight.touch.at_ms);
+            let edit = Token::making(&name, user, &token, &scopes, expires_ms, sight.touch);
+            Ok(((), vec![(Subject::Token(id).path(), edit)]))
+        };
+        let ((), policy) = write(self, caller, request, decide).await?;
+        let made = policy.access.token(&id).ok_or_else(|| nobody("token", &id.short()))?;
+        Ok(CreatedToken { token: text, about: shown(made, &policy) })
+    }
+}
+
+impl Serve<RevokeToken> for Agent {
+    async fn serve(&self, caller: &Caller, request: RevokeToken) -> Answer<api::Token> {
+        let decide = |sight: &Sight<'_>, request: RevokeToken| {
+            let name = &request.token;
+            let token = sight.access.token_named(name).ok_or_else(|| nobody("token", name))?;
+            let edit = Token::revoking(sight.touch);
+            Ok((shown(token, sight.policy), vec![(Subject::Token(token.id).path(), edit)]))
+        };
+        Ok(write(self, caller, request, decide).await?.0)
+    }
+}

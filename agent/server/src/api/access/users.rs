@@ -1,0 +1,255 @@
+//! Users: added, changed, removed, and asked about.
+
+use std::mem;
+
+use peerage_api::access::{
+    self as api, AddUser, CanUser, Gone, ListUsers, RemoveUser, SetPassword, SetUser, SignOut,
+    SignedOut, Verdict,
+};
+use peerage_api::{ApiError, ErrorCode, Span};
+use peerage_crdt::{Edit, Path};
+use peerage_host::clock::rfc3339;
+use peerage_model::access::{
+    Access, Account, COMMENT_CHARS_MAX, Caller, Decision, Policy, Proof, Resource, Subject, User,
+    Verb, Wish, access_name, check_password, decide,
+};
+use peerage_services::access::NotSignedIn;
+use peerage_types::id::{NodeId, SessionId, UserId};
+
+use super::writing::{
+    Sight, bad_name, bounded, free_name, groups, groups_to_quit, nobody, removing, write,
+};
+use crate::api::{Agent, Answer, List, Serve};
+
+impl Serve<ListUsers> for Agent {
+    async fn serve(&self, _: &Caller, _: ListUsers) -> Answer<List<api::User>> {
+        let policy = self.sign_in.rights().policy();
+        let mut users: Vec<_> =
+            policy.access.accounts().map(|account| shown(account, &policy.access)).collect();
+        users.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(List::made(users))
+    }
+}
+
+fn shown(account: &Account, access: &Access) -> api::User {
+    api::User {
+        name: account.name.shown.clone(),
+        id: account.id.to_string(),
+        enabled: !account.disabled,
+        comment: account.comment.clone(),
+        mail: account.mail.clone(),
+        expires: account.expires_ms.map(rfc3339),
+        groups: access.names_of_groups(&account.groups),
+        password: account.password.is_some(),
+        codes: codes_left(account),
+    }
+}
+
+/// How many recovery codes a user has left; `None` where it signs in without codes.
+pub(super) fn codes_left(account: &Account) -> Option<u32> {
+    account.codes.as_ref().map(|codes| u32::try_from(codes.recovery_left()).unwrap_or(u32::MAX))
+}
+
+/// The user as it is now.
+fn now((id, policy): (UserId, Policy)) -> Answer<api::User> {
+    let account = policy.access.account(&id);
+    let account = account.ok_or_else(|| nobody("user", &policy.access.name_of(&id)))?;
+    Ok(shown(account, &policy.access))
+}
+
+/// When a span from now ends, in milliseconds since 1970; a span of zero means never.
+pub(super) fn ends_ms(span: Span, now_ms: u64) -> Option<u64> {
+    let span_ms = span.duration().as_millis() as u64;
+    (span_ms > 0).then(|| now_ms.saturating_add(span_ms))
+}
+
+/// A text that no session had before.
+fn generation() -> String {
+    data_encoding::HEXLOWER.encode(&rand::random::<[u8; 8]>())
+}
+
+/// The names that no other user may have. Every host has a root, so one of the Data Center would pass
+/// for it in the history.
+fn taken(access: &Access, but: Option<UserId>) -> impl Iterator<Item = &str> {
+    let others = access.accounts().filter(move |account| Some(account.id) != but);
+    others.map(|account| account.name.shown.as_str()).chain(["root"])
+}
+
+impl Agent {
+    /// The hash of a new password, if it is no weak one.
+    async fn hashed(&self, password: String, user: &str) -> Answer<String> {
+        let policy = self.sign_in.rights().policy();
+        let names = [user, &policy.roster.datacenter_name, &policy.roster.name_of(&policy.me)];
+        check_password(&password, &names)
+            .map_err(|weak| ApiError::new(ErrorCode::BadRequest, weak.to_string()))?;
+        let hashed = self.sign_in.hash(password).await;
+        hashed.map_err(|crowded| ApiError::new(ErrorCode::Busy, crowded.to_string()))
+    }
+}
+
+impl Serve<AddUser> for Agent {
+    async fn serve(&self, caller: &Caller, mut request: AddUser) -> Answer<api::User> {
+        bounded("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
+        bounded("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)?;
+        access_name(&request.name).map_err(|error| bad_name(&error))?;
+        let password = match request.password.take() {
+            Some(password) => Some(self.hashed(password, &request.name).await?),
+            None => None,
+        };
+        let id = UserId(rand::random());
+        let decide = move |sight: &Sight<'_>, request| {
+            let AddUser { name, comment, mail, expires, groups: into, .. } = request;
+            let name = free_name(&name, "user", taken(sight.access, None))?;
+            let wish = Wish {
+                name: Some(name),
+                comment,
+                mail,
+                expires_ms: expires.map(|span| ends_ms(span, sight.touch.at_ms)),
+                password,
+                generation: Some(generation()),
+                enters: groups(sight.access, &into)?,
+                ..Wish::default()
+            };
+            Ok((id, vec![(Subject::User(id).path(), wish.adding(sight.touch))]))
+        };
+        now(write(self, caller, request, decide).await?)
+    }
+}
+
+/// The user that a request names.
+pub(super) fn meant<'a>(access: &'a Access, name: &str) -> Answer<&'a Account> {
+    access.account_named(name).ok_or_else(|| nobody("user", name))
+}
+
+impl Serve<SetUser> for Agent {
+    async fn serve(&self, caller: &Caller, request: SetUser) -> Answer<api::User> {
+        bounded("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
+        bounded("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)?;
+        let decide = |sight: &Sight<'_>, request| {
+            let SetUser { user, name, comment, mail, expires, enabled, join, quit } = request;
+            let account = meant(sight.access, &user)?;
+            let id = account.id;
+            let taken = taken(sight.access, Some(id));
+            let name = name.map(|name| free_name(&name, "user", taken)).transpose()?;
+            let wish = Wish {
+                name,
+                comment,
+                mail,
+                expires_ms: expires.map(|span| ends_ms(span, sight.touch.at_ms)),
+                enabled,
+                enters: groups(sight.access, &join)?,
+                quits: groups_to_quit(sight.access, &account.groups, &quit)?,
+                ..Wish::default()
+            };
+            Ok((id, vec![changing(sight, id, &wish)]))
+        };
+        now(write(self, caller, request, decide).await?)
+    }
+}
+
+impl Serve<RemoveUser> for Agent {
+    async fn serve(&self, caller: &Caller, request: RemoveUser) -> Answer<Gone> {
+        let decide = |sight: &Sight<'_>, request: RemoveUser| {
+            let account = meant(sight.access, &request.user)?;
+            let (ended, edits) = removing(sight, Subject::User(account.id))?;
+            let (name, id) = (account.name.shown.clone(), account.id.to_string());
+            Ok((Gone { name, id, ended }, edits))
+        };
+        Ok(write(self, caller, request, decide).await?.0)
+    }
+}
+
+impl Serve<SetPassword> for Agent {
+    async fn serve(&self, caller: &Caller, mut request: SetPassword) -> Answer<api::User> {
+        let name = self.confirm_own(caller, &mut request.user, request.current.take()).await?;
+        let hash = self.hashed(mem::take(&mut request.password), &name).await?;
+        let decide = |sight: &Sight<'_>, request: SetPassword| {
+            let id = meant(sight.access, &request.user)?.id;
+            let wish = Wish { password: Some(hash), ..signed_out() };
+            Ok((id, vec![changing(sight, id, &wish)]))
+        };
+        now(write(self, caller, request, decide).await?)
+    }
+}
+
+impl Agent {
+    /// Checks that a caller who handles its own keys shows its password, where it has one. A token that
+    /// may handle keys stands for the password.
+    ///
+    /// It returns the name of the user, and puts the id in its place: so this user is meant also where
+    /// somebody else takes the name meanwhile.
+    pub(super) async fn confirm_own(
+        &self,
+        caller: &Caller,
+        user: &mut String,
+        current: Option<String>,
+    ) -> Answer<String> {
+        let access = self.sign_in.rights().policy().access;
+        let account = meant(&access, user)?;
+        *user = account.id.to_string();
+        let name = account.name.shown.clone();
+        if !is_own_session(caller, account) || account.password.is_none() {
+            return Ok(name);
+        }
+        let refused = |message: &str| ApiError::new(ErrorCode::Forbidden, message);
+        let current = current.ok_or_else(|| refused("the current password is needed, too"))?;
+        self.sign_in.confirm(account, current).await.map_err(|why| match why {
+            NotSignedIn::Wrong => refused("the current password is wrong"),
+            why => ApiError::new(ErrorCode::Busy, why.to_string()),
+        })?;
+        Ok(name)
+    }
+}
+
+/// Whether a user asks in a session about itself.
+pub(super) fn is_own_session(caller: &Caller, account: &Account) -> bool {
+    let is_own = |user: &User| user.id == account.id && matches!(user.by, Proof::Session { .. });
+    caller.user().is_some_and(is_own)
+}
+
+/// The wish that ends all sessions of a user.
+pub(super) fn signed_out() -> Wish {
+    Wish { generation: Some(generation()), ..Wish::default() }
+}
+
+/// The edit that changes the record of a user.
+pub(super) fn changing(sight: &Sight<'_>, user: UserId, wish: &Wish) -> (Path, Edit) {
+    let subject = Subject::User(user);
+    (subject.path(), Access::changing(sight.replica, subject, wish))
+}
+
+impl Serve<SignOut> for Agent {
+    async fn serve(&self, caller: &Caller, request: SignOut) -> Answer<SignedOut> {
+        let decide = |sight: &Sight<'_>, request: SignOut| {
+            let account = meant(sight.access, &request.user)?;
+            let name = account.name.shown.clone();
+            Ok((SignedOut { name }, vec![changing(sight, account.id, &signed_out())]))
+        };
+        Ok(write(self, caller, request, decide).await?.0)
+    }
+}
+
+impl Serve<CanUser> for Agent {
+    async fn serve(&self, _: &Caller, request: CanUser) -> Answer<Verdict> {
+        let policy = self.sign_in.rights().policy();
+        let account = meant(&policy.access, &request.user)?;
+        let wrong = |message: String| ApiError::new(ErrorCode::BadRequest, message);
+        let verb: Verb = request.right.parse().map_err(|e| wrong(format!("{e}")))?;
+        let place = policy.access.place(&request.path, &policy.roster);
+        place.map_err(|error| wrong(error.to_string()))?;
+        let by = Proof::Session { id: SessionId([0; 16]), signer: NodeId([0; 32]) };
+        let user = User { id: account.id, name: account.name.shown.clone(), by };
+        let caller = Caller::User(user);
+        let decision = decide(&policy, &caller, verb.on(Resource::Path(&request.path)));
+        let hint = match &decision {
+            Decision::Allowed(_) => None,
+            Decision::Refused(refusal) => Some(refusal.hint()),
+        };
+        let reason = decision.reason(&policy).replacen(
+            &format!("you ({})", account.name.shown),
+            &account.name.shown,
+            1,
+        );
+        Ok(Verdict { allowed: decision.allows(), reason, hint })
+    }
+}

@@ -1,0 +1,367 @@
+//! Any node for all nodes: a call that only another node can answer is forwarded to it over the mesh.
+//!
+//! The acting node decides by its own rights, and knows through which member the caller came. No call
+//! is forwarded twice. A node that does not take a call delays nobody for longer than two seconds; one
+//! that takes it and then falls silent, for longer than four.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use http_body_util::{BodyExt as _, Empty, Full, Limited};
+use hyper::body::{Body, Incoming};
+use hyper::client::conn::http1;
+use hyper::header::{CONTENT_TYPE, HOST};
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use peerage_api::members::{Member, MemberState};
+use peerage_api::{ApiError, ErrorCode, HowLong, ROOT};
+use peerage_cluster::wire::{StreamCode, StreamKind};
+use peerage_mesh::{FrameError, Mesh, Session, read_frame, write_frame};
+use peerage_model::access::{CallHead, Caller, Forwarded};
+use peerage_types::codec::DecodeError;
+use peerage_types::id::NodeId;
+use quinn::{RecvStream, SendStream};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::io::Join;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::failure::{member, unresolved};
+use super::{Agent, Answer, members};
+
+/// How long a node may take to say that it takes a call.
+const TAKEN_WITHIN: Duration = Duration::from_secs(2);
+
+/// How often it is looked whether a node that works on a call still answers.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// How long the rest of an answer may take, once it has begun.
+const BODY_WITHIN: Duration = Duration::from_secs(10);
+
+/// How many members are asked at once for one list.
+const ASKED_AT_ONCE: usize = 32;
+
+/// How long the list of one member may be, in bytes.
+const LIST_BYTES_MAX: usize = 1 << 20;
+
+/// The bytes of a call, both ways: HTTP/1.1.
+pub(crate) type CallStream = Join<RecvStream, SendStream>;
+
+/// The node that a caller names.
+pub enum Target {
+    /// This node itself.
+    Here,
+    /// Another member.
+    There(OtherNode),
+}
+
+/// Another member, which can be asked.
+pub struct OtherNode {
+    /// Its name.
+    pub name: String,
+    /// Its id.
+    pub id: NodeId,
+    mesh: Mesh,
+}
+
+/// A call that another node has taken.
+pub struct There {
+    stream: CallStream,
+    node: OtherNode,
+}
+
+impl There {
+    /// Sends a request; returns the answer.
+    ///
+    /// # Errors
+    /// [`ErrorCode::NodeUnreachable`], where the node falls silent or hangs up.
+    pub async fn ask<B>(self, request: Request<B>) -> Answer<Response<Incoming>>
+    where
+        B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
+    {
+        let Self { stream, node } = self;
+        let broken = |error: &hyper::Error| {
+            let message = format!("the connection with {} broke: {error}", node.name);
+            ApiError::new(ErrorCode::NodeUnreachable, message)
+                .hint("whether it did what was asked is not known: look when it is back")
+        };
+        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let (mut sender, connection) = handshake.map_err(|error| broken(&error))?;
+        // This task drives the stream until the answer has been read, and ends with it.
+        tokio::spawn(connection);
+        let response = tokio::select! {
+            response = sender.send_request(request) => response.map_err(|error| broken(&error))?,
+            silent = node.falls_silent() => return Err(silent),
+        };
+        Ok(response)
+    }
+
+    /// Asks for an operation with a body, at this path of the api.
+    ///
+    /// # Errors
+    /// The node's own error; or as [`ask`](Self::ask).
+    pub(super) async fn post<T: DeserializeOwned>(self, path: &str, body: &Value) -> Answer<T> {
+        let name = self.node.name.clone();
+        let failed = |code, error: &dyn Display| {
+            ApiError::new(code, format!("the answer of {name} cannot be read: {error}"))
+        };
+        let request = Request::post(format!("{ROOT}{path}"))
+            .header(HOST, "localhost")
+            .header(CONTENT_TYPE, "application/json");
+        let request = request.body(Full::<Bytes>::from(body.to_string()));
+        let (head, body) = self
+            .ask(request.map_err(|error| failed(ErrorCode::Internal, &error))?)
+            .await?
+            .into_parts();
+        let body = timeout(BODY_WITHIN, Limited::new(body, LIST_BYTES_MAX).collect()).await;
+        let body = body.map_err(|late| failed(ErrorCode::NodeUnreachable, &late))?;
+        let body = body.map_err(|error| failed(ErrorCode::NodeUnreachable, &error))?.to_bytes();
+        let unreadable = |error: serde_json::Error| failed(ErrorCode::Failed, &error);
+        match head.status.is_success() {
+            true => serde_json::from_slice(&body).map_err(unreadable),
+            false => Err(serde_json::from_slice(&body).unwrap_or_else(unreadable)),
+        }
+    }
+}
+
+impl OtherNode {
+    /// Returns once the node does not answer any more, with what to tell the caller.
+    async fn falls_silent(&self) -> ApiError {
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            if !self.mesh.answers(self.id, TAKEN_WITHIN).await {
+                let message = format!("{} took the call, and does not answer any more", self.name);
+                return ApiError::new(ErrorCode::NodeUnreachable, message)
+                    .hint("whether it did what was asked is not known: look when it is back");
+            }
+        }
+    }
+}
+
+impl Agent {
+    /// Finds the node that a caller names.
+    ///
+    /// # Errors
+    /// There is no such node, or it is no member any more.
+    pub fn named(&self, node: &str) -> Answer<Target> {
+        let Some(membership) = self.node.membership() else {
+            let own = self.node.name().eq_ignore_ascii_case(node) || self.id() == node;
+            return if own {
+                Ok(Target::Here)
+            } else {
+                Err(member(&self.node).err().unwrap_or_else(gone))
+            };
+        };
+        let roster = membership.roster();
+        let wanted = roster.resolve(node).map_err(|error| unresolved(&error))?;
+        if wanted.id == membership.me {
+            return Ok(Target::Here);
+        }
+        let name = wanted.name.clone();
+        if !wanted.is_current() {
+            let message = format!("{name} is no member any more");
+            return Err(ApiError::new(ErrorCode::NotFound, message));
+        }
+        let (id, mesh) = (wanted.id, membership.mesh.clone());
+        Ok(Target::There(OtherNode { name, id, mesh }))
+    }
+
+    /// Opens the way to another node.
+    ///
+    /// # Errors
+    /// It does not answer or takes no call, or the call was forwarded already.
+    pub async fn call(&self, caller: &Caller, node: OtherNode) -> Answer<There> {
+        let OtherNode { name, id, mesh } = &node;
+        let asker = self.sign_in.rights().policy().asker(caller).ok_or_else(|| {
+            let message = "this call came through another node, and is forwarded no further";
+            ApiError::new(ErrorCode::Refused, message).hint(format!("ask {name} directly"))
+        })?;
+        let head = CallHead { asker };
+        match timeout(TAKEN_WITHIN, open(mesh, *id, &head)).await {
+            Ok(Ok(stream)) => Ok(There { stream, node }),
+            Ok(Err(Untaken::Older)) => {
+                let message = format!(
+                    "{name} runs an older version, which does not take this call through another node"
+                );
+                Err(ApiError::new(ErrorCode::Refused, message)
+                    .hint(format!("ask it on its own host, or update {name}")))
+            }
+            Ok(Err(Untaken::Busy)) => {
+                let message = format!("{name} has as many calls through others as it takes");
+                Err(ApiError::new(ErrorCode::Busy, message).hint("try again in a moment"))
+            }
+            Ok(Err(Untaken::Failed)) | Err(_) => Err(self.unanswered(id, name)),
+        }
+    }
+
+    /// As [`call`](Self::call), for a member by its id.
+    pub(super) async fn reach(&self, caller: &Caller, id: NodeId) -> Answer<There> {
+        let membership = member(&self.node)?;
+        let (name, mesh) = (membership.roster().name_of(&id), membership.mesh.clone());
+        self.call(caller, OtherNode { name, id, mesh }).await
+    }
+
+    /// What the other members that are wanted list at this path of the api, for the same caller, each thing
+    /// with the id of the member that listed it. A member that does not answer in time is left out, and where
+    /// the caller came through another node none is asked.
+    pub(super) async fn listed_by_others<T: DeserializeOwned>(
+        &self,
+        caller: &Caller,
+        path: &str,
+        wanted: impl Fn(&Member) -> bool,
+    ) -> Vec<(String, T)> {
+        if matches!(caller, Caller::Forwarded(_)) {
+            return Vec::new();
+        }
+        let Ok(Ok(_turn)) = timeout(TAKEN_WITHIN, self.gathering.acquire()).await else {
+            return Vec::new();
+        };
+        let own = self.node.id().to_string();
+        let others = members::members(&self.node).into_iter();
+        let others = others.filter(|member| member.state == MemberState::Alive && member.id != own);
+        let others = others.filter(wanted);
+        let asked = others.map(|member| async move {
+            let listed = self.listed(caller, &member.id, path).await;
+            listed
+                .map(|things| things.into_iter().map(|thing| (member.id.clone(), thing)).collect())
+        });
+        let answers = stream::iter(asked).buffer_unordered(ASKED_AT_ONCE);
+        let answers = answers.take_until(sleep(TAKEN_WITHIN));
+        let lists: Vec<Answer<Vec<(String, T)>>> = answers.collect().await;
+        lists.into_iter().flatten().flatten().collect()
+    }
+
+    async fn listed<T: DeserializeOwned>(
+        &self,
+        caller: &Caller,
+        node: &str,
+        path: &str,
+    ) -> Answer<Vec<T>> {
+        let Target::There(node) = self.named(node)? else { return Ok(Vec::new()) };
+        let there = self.call(caller, node).await?;
+        let failed = |error: &dyn Display| ApiError::new(ErrorCode::Failed, error.to_string());
+        let request = Request::get(format!("{ROOT}{path}")).header(HOST, "localhost");
+        let request = request.body(Empty::<Bytes>::new()).map_err(|error| failed(&error))?;
+        let answer = there.ask(request).await?;
+        let body = Limited::new(answer.into_body(), LIST_BYTES_MAX).collect().await;
+        let body = body.map_err(|error| failed(&error))?.to_bytes();
+        serde_json::from_slice(&body).map_err(|error| failed(&error))
+    }
+
+    /// The answer in place of a node that does not give one: what is known of it, and how old that is.
+    fn unanswered(&self, id: &NodeId, name: &str) -> ApiError {
+        let id = id.to_string();
+        let known = members::members(&self.node).into_iter().find(|member| member.id == id);
+        let mut message = format!("{name} does not answer");
+        if let Some(known) = &known {
+            message += &format!("; this node sees it {}", known.state);
+            if let Some(seen_s) = known.seen_s {
+                let ago = HowLong::ms((seen_s * 1000.0) as u64);
+                message += &format!(", and heard from it {ago} ago");
+            }
+            if let Some(why) = &known.message {
+                message += &format!(": {why}");
+            }
+        }
+        ApiError::new(ErrorCode::NodeUnreachable, message)
+            .hint("`peerage members` shows what is known of all nodes, and how old that is")
+    }
+}
+
+fn gone() -> ApiError {
+    ApiError::new(ErrorCode::Refused, "this node has just joined a Data Center").hint("ask again")
+}
+
+/// Why a node did not take a call.
+enum Untaken {
+    /// It knows no such calls, or no such callers.
+    Older,
+    /// It has no room.
+    Busy,
+    /// The connection failed.
+    Failed,
+}
+
+async fn open(mesh: &Mesh, node: NodeId, head: &CallHead) -> Result<CallStream, Untaken> {
+    let opened = mesh.open(node, StreamKind::Call).await;
+    let (mut send, mut recv) = opened.map_err(|_| Untaken::Failed)?;
+    // If the peer declines, the write may fail first; the read then tells why.
+    let _ = write_frame(&mut send, &head.encode(), CallHead::BYTES_MAX).await;
+    match read_frame(&mut recv, CallHead::BYTES_MAX).await {
+        Ok(Some(_)) => Ok(tokio::io::join(recv, send)),
+        Err(FrameError::Stream(error)) => Err(match error.downcast::<quinn::ReadError>() {
+            Ok(quinn::ReadError::Reset(code)) => match StreamCode::from(code.into_inner()) {
+                StreamCode::UnknownKind | StreamCode::Unknown => Untaken::Older,
+                StreamCode::Busy => Untaken::Busy,
+                _ => Untaken::Failed,
+            },
+            _ => Untaken::Failed,
+        }),
+        _ => Err(Untaken::Failed),
+    }
+}
+
+/// The calls that other members forward to this node.
+pub struct Calls(mpsc::Receiver<Session>);
+
+/// A call that a member forwards, before it is read.
+pub struct Arrived(Session);
+
+/// A call that this node takes.
+pub struct Taken {
+    /// Who asks, through which member.
+    pub caller: Caller,
+    /// The member.
+    pub by: NodeId,
+    /// The way to it.
+    pub stream: CallStream,
+}
+
+impl Calls {
+    /// The calls that come in here.
+    pub fn new(sessions: mpsc::Receiver<Session>) -> Self {
+        Self(sessions)
+    }
+
+    /// The next call; `None` once no more can come.
+    pub async fn next(&mut self) -> Option<Arrived> {
+        self.0.recv().await.map(Arrived)
+    }
+}
+
+impl Arrived {
+    /// Tells the member that this node has no room for its call.
+    pub fn turn_away(self) {
+        self.decline(StreamCode::Busy);
+    }
+
+    /// Tells the member why its call is not taken.
+    #[doc(hidden)]
+    pub fn decline(self, why: StreamCode) {
+        let Session { mut send, mut recv, .. } = self.0;
+        let code = why.number();
+        let _ = (send.reset(code.into()), recv.stop(code.into()));
+    }
+
+    /// Reads who asks, and tells the member that the call is taken; `None` where the member sends
+    /// nothing of sense in time.
+    pub async fn take(self) -> Option<Taken> {
+        let Session { from, mut send, mut recv } = self.0;
+        let taking = async {
+            let head = read_frame(&mut recv, CallHead::BYTES_MAX).await.ok()??;
+            let head = CallHead::decode(&head);
+            if let Err(DecodeError::Unknown(_)) = head {
+                // An error means that the member has given up.
+                let _ = send.reset(StreamCode::Unknown.number().into());
+            }
+            let CallHead { asker } = head.ok()?;
+            write_frame(&mut send, &[], CallHead::BYTES_MAX).await.ok()?;
+            Some(Caller::Forwarded(Forwarded { by: from, asker }))
+        };
+        let caller = timeout(TAKEN_WITHIN, taking).await.ok()??;
+        Some(Taken { caller, by: from, stream: tokio::io::join(recv, send) })
+    }
+}

@@ -1,0 +1,221 @@
+//! Makes, shows and rotates the Data Center's own CA.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use peerage_api::certs::{Ca, CaRoot, GetCa, InitCa, RotateCa};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_cluster::secrets::{Exposed, exposed};
+use peerage_crdt::Replica;
+use peerage_model::access::Caller;
+use peerage_model::certs::{AUTHORITY, Authority, CERTS, Catalog, Fleet, Source};
+use peerage_node::replica::Edits;
+use peerage_services::certs::ca::Root;
+use peerage_services::certs::x509;
+use serde_json::{Value, json};
+
+use super::documents::{edit_of, failed, path_of, refused, wrong};
+use crate::api::failure::{member, not_written};
+use crate::api::{Agent, Answer, Serve};
+
+/// The name of the certificate for the pages.
+const PAGES: &str = "pages";
+
+impl Serve<GetCa> for Agent {
+    async fn serve(&self, _: &Caller, _: GetCa) -> Answer<Ca> {
+        let fleet = self.office()?.fleet();
+        let authority = authority(&fleet)?;
+        let secrets = self.exposed_roots().await?;
+        let gone = secrets.iter().flat_map(|secret| &secret.to);
+        let known_to: BTreeSet<_> = gone.map(|node| fleet.roster.name_of(node)).collect();
+        let roots = x509::certificates(&authority.roots()).map_err(failed)?;
+        let roots = roots.iter().zip(["key", "next-key"]).map(|(der, key)| {
+            let (root, fingerprint) = (x509::leaf(der).map_err(failed)?, x509::fingerprint(der));
+            let exposed = secrets.iter().any(|secret| secret.field.as_str() == key);
+            Ok(CaRoot { name: root.issuer, fingerprint, until_ms: root.until_ms, exposed })
+        });
+        Ok(Ca {
+            roots: roots.collect::<Answer<_>>()?,
+            pem: authority.roots(),
+            permitted: authority.permitted.clone(),
+            behind: behind(&fleet),
+            known_to: known_to.into_iter().collect(),
+        })
+    }
+}
+
+impl Serve<InitCa> for Agent {
+    async fn serve(&self, caller: &Caller, InitCa { permit, unconstrained }: InitCa) -> Answer<Ca> {
+        let fleet = self.office()?.fleet();
+        if fleet.catalog.ca.is_some() {
+            return Err(refused("the Data Center has a CA already")
+                .hint("`peerage ca show` shows it, and `peerage ca rotate` gives it a new root"));
+        }
+        if unconstrained && !permit.is_empty() {
+            return Err(wrong(
+                "a CA without constraints needs no permitted names: give one of both",
+            ));
+        }
+        let permitted = (!unconstrained).then(|| Authority::constraints(&permit, &fleet.roster));
+        let root = new_root(&fleet, permitted.as_deref())?;
+        let certificate = root.certificate().map_err(failed)?;
+        let mut more = Edits::new();
+        if !fleet.catalog.specs.contains_key(PAGES) {
+            let is_domain = |it: &&String| !it.contains('/') && it.parse::<IpAddr>().is_err();
+            let below = permit.iter().filter(is_domain).map(|domain| format!("{{node}}.{domain}"));
+            let usual = ["{node}", "{node}.internal", "{address}", "localhost"].map(str::to_owned);
+            let names: BTreeSet<_> = usual.into_iter().chain(below).collect();
+            let pages = json!({"type": "internal", "names": names, "web": true});
+            more.push((path_of(CERTS, PAGES)?, edit_of(pages)?));
+        }
+        let fields = json!({"certificate": certificate, "key": root.key(), "permitted": permitted});
+        self.store_ca(caller, None, fields, more).await
+    }
+}
+
+impl Serve<RotateCa> for Agent {
+    async fn serve(&self, caller: &Caller, request: RotateCa) -> Answer<Ca> {
+        let fleet = self.office()?.fleet();
+        let authority = authority(&fleet)?;
+        let fields = match request.finish {
+            true if !request.permit.is_empty() => {
+                return Err(wrong("names are permitted when a rotation begins, not when it ends"));
+            }
+            true => self.finished(&fleet, authority, request.force).await?,
+            false => self.rotated(&fleet, authority, request.permit).await?,
+        };
+        self.store_ca(caller, Some(authority), fields, Edits::new()).await
+    }
+}
+
+impl Agent {
+    /// The fields that begin a rotation.
+    async fn rotated(
+        &self,
+        fleet: &Fleet,
+        authority: &Authority,
+        permit: Vec<String>,
+    ) -> Answer<Value> {
+        // Some clients may trust the new root alone by now.
+        if authority.next_key.is_some() && !self.is_next_root_exposed().await? {
+            return Err(refused("a rotation is under way").hint(
+                "`peerage ca rotate --finish` ends it, once all clients trust the new root",
+            ));
+        }
+        if authority.permitted.is_empty() && !permit.is_empty() {
+            return Err(wrong("this CA has no constraints, and permits all names already"));
+        }
+        let wished =
+            [authority.permitted.clone(), authority.next_permitted.clone(), permit].concat();
+        let permitted = (!wished.is_empty()).then(|| {
+            // A member that was taken over may give any domain as its address.
+            let known = Authority::constraints(&wished, &Default::default());
+            let mut all = Authority::constraints(&wished, &fleet.roster);
+            all.retain(|it| known.contains(it) || it.contains('/') || !it.contains('.'));
+            all
+        });
+        let root = new_root(fleet, permitted.as_deref())?;
+        let old_key = self.office()?.secret(AUTHORITY, "key", Some(&authority.key)).await;
+        let cross = root.cross_signed(&authority.certificate, &old_key.map_err(failed)?);
+        Ok(json!({
+            "next-certificate": root.certificate().map_err(failed)?,
+            "next-key": root.key(),
+            "next-permitted": permitted,
+            "cross-certificate": cross.map_err(failed)?,
+        }))
+    }
+
+    /// The fields that end it.
+    async fn finished(&self, fleet: &Fleet, authority: &Authority, force: bool) -> Answer<Value> {
+        if authority.next_key.is_none() {
+            return Err(refused("no rotation is under way").hint("`peerage ca rotate` begins one"));
+        }
+        if self.is_next_root_exposed().await? {
+            return Err(refused("a node that is gone knows the key of the new root, too")
+                .hint("`peerage ca rotate` makes another one"));
+        }
+        if let ([first, more @ ..], false) = (behind(fleet).as_slice(), force) {
+            let more =
+                if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
+            let message = format!("certificates of the old root are still in use on {first}{more}");
+            return Err(ApiError::new(ErrorCode::NeedsForce, message)
+                .hint("wait for these nodes, or say --force"));
+        }
+        let key = self.office()?.secret(AUTHORITY, "next-key", authority.next_key.as_ref()).await;
+        Ok(json!({
+            "certificate": authority.next_certificate,
+            "key": key.map_err(failed)?,
+            "permitted": Some(&authority.next_permitted).filter(|all| !all.is_empty()),
+            "next-certificate": null,
+            "next-key": null,
+            "next-permitted": null,
+            "cross-certificate": null,
+        }))
+    }
+
+    /// Writes the CA, unless another caller has changed its roots since they were `seen`.
+    async fn store_ca(
+        &self,
+        caller: &Caller,
+        seen: Option<&Authority>,
+        fields: Value,
+        mut edits: Edits,
+    ) -> Answer<Ca> {
+        let (path, seen) = (path_of(AUTHORITY, "")?, seen.map(Authority::generation));
+        edits.insert(0, (path.clone(), edit_of(fields)?));
+        let stored = self.store(caller, move |replica, _| {
+            let now = Catalog::default().after(replica, [&path].into_iter());
+            let is_same = now.authority().ok().map(Authority::generation) == seen;
+            is_same.then_some(edits).ok_or_else(|| refused("somebody has just changed the CA"))
+        });
+        stored.await?;
+        self.serve(caller, GetCa {}).await
+    }
+
+    async fn is_next_root_exposed(&self) -> Answer<bool> {
+        Ok(self.exposed_roots().await?.iter().any(|secret| secret.field.as_str() == "next-key"))
+    }
+
+    async fn exposed_roots(&self) -> Answer<Vec<Exposed>> {
+        let membership = member(&self.node)?;
+        let roster = membership.roster();
+        let all = membership.replica.read(move |replica: &Replica| exposed(replica, &roster)).await;
+        Ok(all
+            .map_err(not_written)?
+            .into_iter()
+            .filter(|it| it.path.as_str() == AUTHORITY)
+            .collect())
+    }
+}
+
+fn authority(fleet: &Fleet) -> Answer<&Authority> {
+    fleet.catalog.authority().map_err(|why| ApiError::new(ErrorCode::NotFound, why))
+}
+
+fn new_root(fleet: &Fleet, permitted: Option<&[String]>) -> Answer<Root> {
+    let permitted = permitted.unwrap_or_default();
+    let faults =
+        peerage_model::settings::faults(AUTHORITY, &[("permitted", &json!(permitted))].into());
+    if let Some(fault) = faults.iter().find(|fault| fault.place.starts_with("permitted[")) {
+        return Err(wrong(fault.to_string()));
+    }
+    Root::new(&fleet.roster.datacenter_name, permitted, fleet.now_ms).map_err(failed)
+}
+
+/// The names of the nodes that have not deployed all their certificates from the newest root.
+fn behind(fleet: &Fleet) -> Vec<String> {
+    let specs =
+        fleet.catalog.specs.iter().filter_map(|(name, it)| Some((name, it.value.as_ref().ok()?)));
+    let slots = specs.flat_map(|(name, spec)| Catalog::slots(name, spec, &fleet.roster));
+    let mut behind = BTreeSet::new();
+    for case in slots.filter_map(|slot| fleet.case(&slot)).filter(|case| !case.spec.disable) {
+        let Ok(source @ Source::Internal { .. }) = case.source() else { continue };
+        let issued = case.record.issued.as_ref();
+        let is_new = issued.is_some_and(|it| it.source == source || it.source == Source::Imported);
+        let serves = |node| is_new && case.deployed(node).is_some_and(|it| it.fault.is_none());
+        behind.extend(
+            case.nodes.iter().filter(|id| !serves(**id)).map(|id| fleet.roster.name_of(id)),
+        );
+    }
+    behind.into_iter().collect()
+}

@@ -1,0 +1,134 @@
+//! Reads and writes the documents of certificates, for callers with the rights `cert.*`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use peerage_api::certs::Dropped;
+use peerage_api::settings::Fields;
+use peerage_api::{ApiError, ErrorCode, Wait, is_sealed};
+use peerage_crdt::{Edit, Field, Path, Replica};
+use peerage_model::access::Caller;
+use peerage_model::settings::{Section, TYPE};
+use peerage_node::replica::{Edits, Views};
+use peerage_services::certs::Office;
+
+use crate::api::failure::{bad_name, member, not_written, standalone};
+use crate::api::fitting::{Manner, Returns, fitted};
+use crate::api::{Agent, Answer, secrets, settings};
+
+impl Agent {
+    pub(super) fn office(&self) -> Answer<Arc<Office>> {
+        member(&self.node)?;
+        self.certs.office().ok_or_else(standalone)
+    }
+
+    /// The documents whose paths begin so, without their secrets, by the last part of their paths.
+    pub(super) async fn documents(&self, prefix: String) -> Answer<BTreeMap<String, Fields>> {
+        let membership = member(&self.node)?;
+        let roster = membership.roster();
+        let look = move |replica: &Replica| {
+            let shown = replica.documents(&prefix).filter_map(|(path, document)| {
+                let mut fields = settings::fields_of(&settings::says(document), &roster);
+                fields.retain(|_, value| !is_sealed(value));
+                Some((Section::of(path.as_str())?.id_in(path.as_str())?.to_owned(), fields))
+            });
+            shown.collect()
+        };
+        membership.replica.read(look).await.map_err(not_written)
+    }
+
+    /// Writes what `decide` answers with, as one commit, if it fits its sections.
+    pub(super) async fn store(
+        &self,
+        caller: &Caller,
+        decide: impl FnOnce(&Replica, &Views) -> Answer<Edits> + Send + 'static,
+    ) -> Answer<()> {
+        let (policy, by) = (self.sign_in.rights().policy(), caller.clone());
+        let decide = move |replica: &Replica, views: &Views| {
+            let is_record = |(path, _): &(Path, Edit)| path.is_reserved();
+            let (records, edits): (Edits, Edits) =
+                decide(replica, views)?.into_iter().partition(is_record);
+            let sees = |path: &Path| settings::may_read(&policy, &by, path);
+            let knows = |path: &Path| secrets::may_see(&policy, &by, path);
+            // Here a certificate or a plugin may change its type.
+            let returns = Returns::OneField;
+            let manner =
+                Manner { sees: &sees, knows: &knows, returns, ..Manner::plain(&views.roster) };
+            Ok([fitted(replica, edits, manner)?, records].concat())
+        };
+        settings::transact(&self.node, caller, Wait::Local, None, decide).await.map(drop)
+    }
+
+    /// Removes a document that nothing refers to.
+    pub(super) async fn drop_document(
+        &self,
+        caller: &Caller,
+        root: &str,
+        name: String,
+    ) -> Answer<Dropped> {
+        let (path, missing) = (path_of(root, &name)?, not_found(root, &name));
+        let removal = move |replica: &Replica, _: &Views| {
+            replica.document(&path).filter(|document| document.exists()).ok_or(missing)?;
+            Ok(vec![(path, Edit { remove: true, ..Edit::default() })])
+        };
+        self.store(caller, removal).await?;
+        Ok(Dropped { name })
+    }
+}
+
+/// The path of the document of this name in a section.
+pub(super) fn path_of(root: &str, name: &str) -> Answer<Path> {
+    if let Some(form) = Section::of(root).and_then(|section| section.id).filter(|it| !it.fits(name))
+    {
+        return Err(wrong(format!("{name:.80} cannot be its name: give {}", form.expected)));
+    }
+    Path::setting(&format!("{root}{name}")).map_err(|error| bad_name(&error))
+}
+
+/// The edit that sets the members of a JSON object, and takes away those that are `null`.
+pub(super) fn edit_of(object: serde_json::Value) -> Answer<Edit> {
+    let fields: Fields = serde_json::from_value(object).unwrap_or_default();
+    let (unset, set): (BTreeMap<_, _>, _) =
+        settings::named(fields)?.into_iter().partition(|(_, value)| value.is_null());
+    Ok(Edit { set, unset: unset.into_keys().collect(), ..Edit::default() })
+}
+
+/// The edit that sets and takes away fields. With another type, the fields of the old type go.
+pub(super) fn change(
+    replica: &Replica,
+    path: &Path,
+    set: Fields,
+    unset: &[String],
+) -> Answer<Edit> {
+    let unset = unset.iter().map(|name| Field::named(name).map_err(|error| bad_name(&error)));
+    let (set, unset) = (settings::named(set)?, unset.collect::<Answer<_>>()?);
+    let mut edit = Edit { set, unset, ..Edit::default() };
+    if let (Some(section), Some(document)) = (Section::of(path.as_str()), replica.document(path))
+        && let Some(new) = edit.set.get(TYPE).and_then(|name| section.of_type(name.as_str()?))
+    {
+        let is_foreign = |field: &&Field| {
+            section.rule(field.as_str()).is_some()
+                && section.rules(Some(new)).all(|rule| rule.name != field.as_str())
+        };
+        edit.unset.extend(document.fields().map(|(field, ..)| field).filter(is_foreign).cloned());
+    }
+    Ok(edit)
+}
+
+pub(super) fn not_found(root: &str, name: &str) -> ApiError {
+    let command = root.trim_end_matches("s/").replace('/', " ");
+    ApiError::new(ErrorCode::NotFound, format!("there is no {root}{name:.80}"))
+        .hint(format!("`peerage {command} list` shows what there is"))
+}
+
+pub(super) fn wrong(words: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, words.into())
+}
+
+pub(super) fn refused(words: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::Refused, words.into())
+}
+
+pub(super) fn failed(words: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::Failed, words.into())
+}

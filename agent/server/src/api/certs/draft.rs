@@ -1,0 +1,124 @@
+//! A certificate's document as a request would leave it, before anything is written.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use peerage_api::settings::Fields;
+use peerage_crdt::{Edit, Path, Replica};
+use peerage_model::access::{Area, Caller, Policy, Resource, Verb};
+use peerage_model::certs::{CERTS, Catalog, Fleet, Issuer, Spec};
+use peerage_model::settings::{self, TYPE, typed};
+use serde_json::Value;
+
+use super::documents::{change, path_of, refused, wrong};
+use crate::api::{Answer, admit, fitting};
+
+/// An edit, and what the document says after it.
+pub(super) struct Draft {
+    pub(super) edit: (Path, Edit),
+    pub(super) spec: Spec,
+}
+
+/// What a draft is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// It needs no account and no plugin yet.
+    Plan,
+    Write,
+}
+
+impl Draft {
+    pub(super) fn new(
+        replica: &Replica,
+        fleet: &Fleet,
+        name: &str,
+        (mut set, unset): (Fields, &[String]),
+        purpose: Purpose,
+    ) -> Answer<Self> {
+        let (path, catalog) = (path_of(CERTS, name)?, &fleet.catalog);
+        let document = replica.document(&path);
+        let stored = |field: &str| document.and_then(|document| document.value(field));
+        if stored(TYPE).is_none() || set.contains_key("account") {
+            set.entry(TYPE.to_owned()).or_insert("acme".into());
+        }
+        let is_acme = set.get(TYPE).or(stored(TYPE)).is_some_and(|name| name == "acme");
+        for (field, only) in
+            [("account", only(&catalog.accounts)), ("plugin", only(&catalog.plugins))]
+        {
+            if is_acme && set.get(field).or(stored(field)).is_none() {
+                let named = only.or((purpose == Purpose::Plan).then(|| "new-account".into()));
+                let named = named.ok_or_else(|| {
+                    wrong(format!("name the {field} of this certificate, as {field}=NAME")).hint(
+                        format!("`peerage acme {field} add` adds one; `--ca internal` needs none"),
+                    )
+                })?;
+                set.insert(field.to_owned(), named);
+            }
+        }
+        let edit = fitting::as_meant(&path, change(replica, &path, set, unset)?, &fleet.roster);
+        let after = fitting::after(document, &edit);
+        let (before, now) =
+            (document.map(fitting::fields_of).unwrap_or_default(), fitting::refs(&after));
+        let mut faults = settings::hardened(path.as_str(), &before, &now);
+        faults.retain(|fault| !matches!(fault.wrong, settings::Wrong::Fixed { .. }));
+        faults.extend(fitting::strangers(&path, &before, &now));
+        if !faults.is_empty() {
+            return Err(fitting::unfit(&path, &faults));
+        }
+        let spec = typed(path.as_str(), after).map_err(wrong)?;
+        let draft = Self { edit: (path, edit), spec };
+        if purpose == Purpose::Write {
+            draft.check(fleet, name).map_err(|why| refused(format!("{CERTS}{name}: {why}")))?;
+        }
+        Ok(draft)
+    }
+
+    /// Refuses a change of what happens on the hosts, unless the caller has the right for all certificates.
+    pub(super) fn admitted(
+        self,
+        before: Option<&Spec>,
+        policy: &Policy,
+        caller: &Caller,
+    ) -> Answer<Self> {
+        let on_hosts = |spec: &Spec| {
+            let has_effect = spec.web
+                || spec.files.folder.is_some()
+                || spec.files.reload.is_some()
+                || spec.files.check.is_some();
+            has_effect.then(|| (spec.files.clone(), spec.web, spec.nodes.clone()))
+        };
+        if on_hosts(&self.spec) != before.and_then(on_hosts) {
+            admit(policy, caller, Verb::modify(Area::Cert).on(Resource::Cert("")))?;
+        }
+        Ok(self)
+    }
+
+    /// Refuses what no node could order, and a folder in which two certificates would replace each other.
+    fn check(&self, fleet: &Fleet, name: &str) -> Result<(), String> {
+        let (spec, roster) = (&self.spec, &fleet.roster);
+        if spec.disable {
+            return Ok(());
+        }
+        let clashes = |other: &Spec| {
+            let folders = spec.files.folder.as_ref().zip(other.files.folder.as_ref());
+            folders.is_some_and(|(own, other)| own.starts_with(other) || other.starts_with(own))
+                && !other.disable
+                && spec.members(roster).any(|member| other.is_for(member, roster))
+        };
+        let mut others = fleet.catalog.specs.iter().filter(|(other, _)| &***other != name);
+        if let Some((other, _)) = others.find(|(_, it)| it.value.as_ref().is_ok_and(clashes)) {
+            return Err(format!("{other} uses that folder: give each certificate its own"));
+        }
+        let slots = Catalog::slots(name, spec, roster);
+        let cases = slots.iter().filter_map(|slot| fleet.case_with(slot, spec));
+        let verdicts = cases.map(|case| match spec.issuer {
+            Issuer::Manual => case.names.map(drop),
+            _ => case.source().map(drop),
+        });
+        verdicts.reduce(Result::or).unwrap_or(Ok(()))
+    }
+}
+
+fn only<T>(all: &BTreeMap<Arc<str>, T>) -> Option<Value> {
+    all.keys().next().filter(|_| all.len() == 1).map(|name| Value::from(&**name))
+}

@@ -1,0 +1,199 @@
+//! Shows, adds, plans, renews, revokes and removes certificates.
+
+use std::time::Duration;
+
+use peerage_api::certs::{
+    Cert, Dropped, GetCert, ListCerts, OrderCert, Plan, PlanCert, RemoveCert, RevokeCert, SetCert,
+};
+use peerage_api::settings::Fields;
+use peerage_model::access::Caller;
+use peerage_model::certs::{
+    CERTS, Catalog, Entry, Fleet, Issuer, Outcome, Revocation, Shape, Slot, Source, Spec,
+};
+use tokio::time::timeout;
+
+use super::documents::{failed, not_found, refused, wrong};
+use super::draft::{Draft, Purpose};
+use crate::api::failure::{member, not_written, unresolved};
+use crate::api::{Agent, Answer, List, Serve};
+
+/// For how many nodes a plan can be made.
+const PLANNED_MAX: u32 = 10_000;
+
+/// How long the answer waits for the nodes to revoke.
+const REVOKED_WITHIN: Duration = Duration::from_secs(70);
+
+impl Serve<ListCerts> for Agent {
+    async fn serve(&self, _: &Caller, _: ListCerts) -> Answer<List<Cert>> {
+        let Some(office) = self.certs.office() else { return Ok(List::made(Vec::new())) };
+        let (documents, fleet) = (self.documents(CERTS.to_owned()).await?, office.fleet());
+        let holds = fleet.holds();
+        let known = documents.into_iter().filter(|(name, _)| is_known(&fleet, name));
+        let shown = known.map(|(name, fields)| {
+            let mut cert = Cert::of(&fleet, &holds, &name, fields);
+            cert.instances.truncate(1);
+            cert
+        });
+        let mut all: Vec<_> = shown.collect();
+        all.sort_by_key(|cert| cert.until_ms);
+        Ok(List::made(all))
+    }
+}
+
+impl Serve<GetCert> for Agent {
+    async fn serve(&self, _: &Caller, GetCert { name }: GetCert) -> Answer<Cert> {
+        self.shown_cert(&name).await
+    }
+}
+
+impl Serve<SetCert> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        SetCert { name, fields, unset }: SetCert,
+    ) -> Answer<Cert> {
+        let (fleet, own) = (self.office()?.fleet(), name.clone());
+        let (policy, by) = (self.sign_in.rights().policy(), caller.clone());
+        let stored = self.store(caller, move |replica, _| {
+            let draft = Draft::new(replica, &fleet, &own, (fields, &unset), Purpose::Write)?;
+            Ok(vec![draft.admitted(fleet.catalog.spec(&own).ok(), &policy, &by)?.edit])
+        });
+        stored.await?;
+        self.shown_cert(&name).await
+    }
+}
+
+impl Serve<PlanCert> for Agent {
+    async fn serve(&self, _: &Caller, PlanCert { name, fields, count }: PlanCert) -> Answer<Plan> {
+        if count.is_some_and(|count| count > PLANNED_MAX) {
+            return Err(wrong(format!("a plan is for at most {PLANNED_MAX} nodes")));
+        }
+        let (fleet, membership) = (self.office()?.fleet(), member(&self.node)?);
+        let (cleared, fields): (Fields, Fields) =
+            fields.into_iter().partition(|(_, value)| value.is_null());
+        let unset = Vec::from_iter(cleared.into_keys());
+        let drafted = membership.replica.read(move |replica| {
+            (Draft::new(replica, &fleet, &name, (fields, &unset), Purpose::Plan), fleet, name)
+        });
+        let (draft, fleet, name) = drafted.await.map_err(not_written)?;
+        let spec = draft?.spec;
+        let plan = tokio::task::spawn_blocking(move || fleet.plan(&name, &spec, count)).await;
+        plan.map_err(|error| failed(error.to_string()))?.map_err(refused)
+    }
+}
+
+impl Serve<OrderCert> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        OrderCert { name, renew, on }: OrderCert,
+    ) -> Answer<Cert> {
+        let office = self.office()?;
+        let fleet = office.fleet();
+        let (spec, slots) = meant(&fleet, &name, on.as_deref())?;
+        if spec.disable {
+            return Err(refused(format!("the certificate {name} is disabled"))
+                .hint(format!("`peerage cert add {name} disable=false` turns it on")));
+        }
+        if renew && spec.issuer == Issuer::Manual {
+            return Err(refused(format!("the certificate {name} has no CA that renews it"))
+                .hint(format!("import a new one, or run `peerage cert add {name} --ca ACCOUNT`")));
+        }
+        // The request counts even if an earlier one came from a node whose clock is ahead.
+        let earlier = slots.iter().filter_map(|slot| fleet.case(slot)).map(|case| case.asked_ms());
+        let at_ms = earlier.map(|at_ms| at_ms.saturating_add(1)).fold(fleet.now_ms, u64::max);
+        let slot =
+            Slot { name: name.clone(), node: on.and(slots.first()).and_then(|slot| slot.node) };
+        let edit = slot.edit([if renew { Entry::Renew(at_ms) } else { Entry::Retry(at_ms) }]);
+        self.store(caller, |_, _| Ok(vec![edit])).await?;
+        if renew {
+            office.tell(&name, &format!("is renewed at the request of {}", caller.actor().who));
+        }
+        self.shown_cert(&name).await
+    }
+}
+
+impl Serve<RevokeCert> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        RevokeCert { name, reason, on }: RevokeCert,
+    ) -> Answer<Cert> {
+        let office = self.office()?;
+        let fleet = office.fleet();
+        let (spec, slots) = meant(&fleet, &name, on.as_deref())?;
+        let revocable = slots.into_iter().filter_map(|slot| {
+            let issued = fleet.catalog.record(&slot).issued.as_ref()?;
+            let has_ca = match issued.source {
+                Source::Acme { .. } => true,
+                Source::Imported => spec.account().is_some(),
+                Source::Internal { .. } => false,
+            };
+            let serial = issued.leaf.serial.clone();
+            has_ca.then_some((
+                slot,
+                Revocation { serial, reason: reason as u8, outcome: Outcome::Asked },
+            ))
+        });
+        let asked: Vec<_> = revocable.collect();
+        if asked.is_empty() {
+            return Err(refused(format!(
+                "{name} has no certificate that an ACME account can revoke"
+            ))
+            .hint("the Data Center's CA revokes nothing: renew, or run `peerage ca rotate`"));
+        }
+        let edits =
+            asked.iter().map(|(slot, it)| slot.edit([Entry::Revocation(it.clone())])).collect();
+        self.store(caller, |_, _| Ok(edits)).await?;
+        office.tell(&name, &format!("is to be revoked at the request of {}", caller.actor().who));
+        let outcomes = |fleet: &Fleet| -> Vec<_> {
+            let all =
+                asked.iter().filter_map(|(slot, _)| fleet.catalog.record(slot).revocation.clone());
+            all.map(|revocation| revocation.outcome).collect()
+        };
+        let answered = office.until(|fleet| !outcomes(fleet).contains(&Outcome::Asked));
+        timeout(REVOKED_WITHIN, answered).await.map_err(|_| {
+            failed(format!("{name} is not revoked yet"))
+                .hint("its node goes on trying while this certificate is in force")
+        })?;
+        for outcome in outcomes(&office.fleet()) {
+            if let Outcome::Failed(why) = outcome {
+                return Err(failed(format!("{name} was not revoked: {why}")));
+            }
+        }
+        self.shown_cert(&name).await
+    }
+}
+
+impl Serve<RemoveCert> for Agent {
+    async fn serve(&self, caller: &Caller, request: RemoveCert) -> Answer<Dropped> {
+        self.drop_document(caller, CERTS, request.name).await
+    }
+}
+
+impl Agent {
+    pub(super) async fn shown_cert(&self, name: &str) -> Answer<Cert> {
+        let fields = self.documents(format!("{CERTS}{name}")).await?.remove(name);
+        let fleet = self.office()?.fleet();
+        let fields = fields.filter(|_| is_known(&fleet, name));
+        Ok(Cert::of(&fleet, &fleet.holds(), name, fields.ok_or_else(|| not_found(CERTS, name))?))
+    }
+}
+
+/// Whether the rules know a certificate. A document of another node can be read a moment earlier, before it is on this
+/// node's disk, and would be shown as failing.
+fn is_known(fleet: &Fleet, name: &str) -> bool {
+    fleet.catalog.specs.contains_key(name)
+}
+
+/// The setting of this name, and its slots: all, or that of one node.
+fn meant<'f>(fleet: &'f Fleet, name: &str, on: Option<&str>) -> Answer<(&'f Spec, Vec<Slot>)> {
+    fleet.catalog.specs.get(name).ok_or_else(|| not_found(CERTS, name))?;
+    let spec = fleet.catalog.spec(name).map_err(refused)?;
+    let Some(on) = on else { return Ok((spec, Catalog::slots(name, spec, &fleet.roster))) };
+    let member = fleet.roster.resolve(on).map_err(|error| unresolved(&error))?;
+    if spec.shape == Shape::Shared || !spec.is_for(member, &fleet.roster) {
+        return Err(refused(format!("{} has no certificate {name} of its own", member.name)));
+    }
+    Ok((spec, vec![Slot { name: name.to_owned(), node: Some(member.id) }]))
+}

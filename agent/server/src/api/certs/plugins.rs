@@ -1,0 +1,104 @@
+//! Plugins, and their test without a CA.
+
+use std::time::Duration;
+
+use data_encoding::BASE64URL_NOPAD;
+use peerage_api::certs::{
+    AcmePlugin, Dropped, ListPlugins, PluginTest, RemovePlugin, SetPlugin, TestPlugin,
+};
+use peerage_model::access::Caller;
+use peerage_model::certs::{Challenge, Issuer, PLUGINS, Plugin};
+use peerage_services::challenges::Claim;
+use peerage_types::address::HostName;
+
+use super::documents::{change, failed, not_found, path_of, refused, wrong};
+use crate::api::agent::to_the_end;
+use crate::api::{Agent, Answer, List, Serve};
+
+/// For how long a test looks for its challenge at most, in seconds: DNS takes time, and HTTP does not.
+const DNS_SECONDS_MAX: u64 = 90;
+const HTTP_SECONDS_MAX: u64 = 3;
+
+impl Serve<ListPlugins> for Agent {
+    async fn serve(&self, _: &Caller, _: ListPlugins) -> Answer<List<AcmePlugin>> {
+        let all = if self.certs.office().is_some() { self.plugins().await? } else { Vec::new() };
+        Ok(List::made(all))
+    }
+}
+
+impl Serve<SetPlugin> for Agent {
+    async fn serve(&self, caller: &Caller, request: SetPlugin) -> Answer<AcmePlugin> {
+        let SetPlugin { name, fields, unset } = request;
+        let path = path_of(PLUGINS, &name)?;
+        let stored = self.store(caller, move |replica, _| {
+            Ok(vec![(path.clone(), change(replica, &path, fields, &unset)?)])
+        });
+        stored.await?;
+        let shown = self.plugins().await?.into_iter().find(|plugin| plugin.name == name);
+        shown.ok_or_else(|| not_found(PLUGINS, &name))
+    }
+}
+
+impl Serve<TestPlugin> for Agent {
+    async fn serve(
+        &self,
+        _: &Caller,
+        TestPlugin { name, domain }: TestPlugin,
+    ) -> Answer<PluginTest> {
+        let (office, domain) = (self.office()?, domain.trim_end_matches('.').to_ascii_lowercase());
+        let catalog = office.fleet().catalog;
+        catalog.plugins.get(name.as_str()).ok_or_else(|| not_found(PLUGINS, &name))?;
+        let plugin = catalog.plugin(&name).map_err(refused)?;
+        let host = domain.strip_prefix("*.").filter(|_| plugin.is_dns()).unwrap_or(&domain);
+        if host.parse::<std::net::IpAddr>().is_err() {
+            host.parse::<HostName>().map_err(|error| wrong(format!("{domain:.80}: {error}")))?;
+        }
+        let most = if plugin.is_dns() { DNS_SECONDS_MAX } else { HTTP_SECONDS_MAX };
+        let patience =
+            Duration::from_secs(most.min(plugin.validation_delay + plugin.self_check_timeout));
+        let random = || BASE64URL_NOPAD.encode(&rand::random::<[u8; 32]>());
+        let challenges = [Challenge { name: domain.clone(), token: random() }];
+        let claim = Claim {
+            plugin: name,
+            names: vec![domain],
+            thumbprint: random(),
+            account_url: String::new(),
+            caa_identities: Vec::new(),
+        };
+        to_the_end(async move {
+            let proof = office.prover.open(claim).await.map_err(failed)?;
+            let findings = match proof.publish(&challenges).await {
+                Ok(()) => Ok(proof.check(&challenges, patience).await),
+                Err(why) => Err(failed(why)),
+            };
+            proof.withdraw(&challenges).await;
+            proof.close().await;
+            let findings = findings?;
+            Ok(PluginTest { passed: findings.iter().all(|it| it.fault.is_none()), findings })
+        })
+        .await
+    }
+}
+
+impl Serve<RemovePlugin> for Agent {
+    async fn serve(&self, caller: &Caller, request: RemovePlugin) -> Answer<Dropped> {
+        self.drop_document(caller, PLUGINS, request.name).await
+    }
+}
+
+impl Agent {
+    async fn plugins(&self) -> Answer<Vec<AcmePlugin>> {
+        let documents = self.documents(PLUGINS.to_owned()).await?;
+        let catalog = self.office()?.fleet().catalog;
+        let shown = documents.into_iter().map(|(name, fields)| {
+            let uses = |cert: &String| {
+                let issuer = catalog.spec(cert).map(|spec| &spec.issuer);
+                matches!(issuer, Ok(Issuer::Acme { plugin, .. }) if *plugin == name)
+            };
+            let certs = catalog.specs.keys().map(ToString::to_string).filter(uses).collect();
+            let challenge = catalog.plugin(&name).map_or("", Plugin::challenge_type).to_owned();
+            AcmePlugin { name, challenge, fields, certs }
+        });
+        Ok(shown.collect())
+    }
+}

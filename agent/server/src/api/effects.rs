@@ -1,0 +1,88 @@
+//! What a document has brought about on each node.
+
+use peerage_api::effects::{Effect, ListEffects, TestTarget, Tested};
+use peerage_api::text::url_encoded;
+use peerage_api::{ApiError, ErrorCode};
+use peerage_crdt::{Document, Path, Replica};
+use peerage_model::access::Caller;
+use peerage_model::settings::TYPE;
+
+use super::failure::{bad_name, member, not_written};
+use super::settings::no_document;
+use super::{Agent, Answer, List, Serve};
+
+impl Serve<ListEffects> for Agent {
+    async fn serve(&self, caller: &Caller, request: ListEffects) -> Answer<List<Effect>> {
+        let path = Path::setting(&request.path).map_err(|error| bad_name(&error))?;
+        let membership = member(&self.node)?;
+        let mut effects = vec![self.own_effect(&path).await?];
+        if !matches!(caller, Caller::Forwarded(_)) {
+            let asked = format!("effects/{}", url_encoded(path.as_str(), true));
+            let told = self.listed_by_others(caller, &asked, |_| true).await.into_iter();
+            // Each member speaks for itself alone.
+            let told = told.filter(|(from, effect): &(_, Effect)| effect.id == *from);
+            effects.extend(told.map(|(_, effect)| effect));
+            if effects.iter().all(|effect| effect.stamp.is_none() && effect.uses.is_empty()) {
+                return Err(no_document(&request.path));
+            }
+            let silent = membership.roster();
+            let silent =
+                silent.current().map(|member| (member.name.clone(), member.id.to_string()));
+            let silent = silent.filter(|(_, id)| effects.iter().all(|effect| effect.id != *id));
+            let silent = silent.map(|(name, id)| Effect {
+                name,
+                id,
+                answered: false,
+                stamp: None,
+                uses: Vec::new(),
+            });
+            effects.extend(silent.collect::<Vec<_>>());
+        }
+        effects.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        Ok(List::made(effects))
+    }
+}
+
+impl Serve<TestTarget> for Agent {
+    async fn serve(&self, caller: &Caller, TestTarget { path }: TestTarget) -> Answer<Tested> {
+        let target = Path::setting(&path).map_err(|error| bad_name(&error))?;
+        let at = target.clone();
+        let look = move |replica: &Replica| {
+            let document = replica.document(&at).filter(|document| document.exists())?;
+            Some(TestTarget::fits(at.as_str(), document.value(TYPE)))
+        };
+        let fits = member(&self.node)?.replica.read(look).await.map_err(not_written)?;
+        if !fits.ok_or_else(|| no_document(&path))? {
+            return Err(ApiError::new(ErrorCode::BadRequest, format!("{path} is no target"))
+                .hint("name a document below metrics/, or one below notify/ that is no matcher"));
+        }
+        let node = self.node.name();
+        match self.programs.test(&target, &caller.actor().who, self.now_ms()).await {
+            Ok(()) => Ok(Tested { path, node }),
+            Err(why) => Err(ApiError::new(
+                ErrorCode::Failed,
+                format!("{node} cannot send to {path}: {why}"),
+            )
+            .hint(format!("check the server, and what `peerage settings get {path}` shows"))),
+        }
+    }
+}
+
+impl Agent {
+    async fn own_effect(&self, path: &Path) -> Answer<Effect> {
+        let at = path.clone();
+        let look = move |replica: &Replica| {
+            let document = replica.document(&at);
+            (document.and_then(Document::stamp), document.is_some_and(Document::exists))
+        };
+        let (stamp, exists) = member(&self.node)?.replica.read(look).await.map_err(not_written)?;
+        let uses = self.programs.uses(path, stamp, exists);
+        Ok(Effect {
+            name: self.node.name(),
+            id: self.node.id().to_string(),
+            answered: true,
+            stamp: stamp.map(|stamp| stamp.to_string()),
+            uses,
+        })
+    }
+}

@@ -1,0 +1,244 @@
+//! All settings as they were at a time; and whether their history is what its writers signed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_api::deeds::{DocumentBack, LostField};
+use peerage_api::going_back::{RevertSettings, Verified, VerifyHistory, WentBack, WrongChange};
+use peerage_api::{ApiError, ErrorCode, Operation as _};
+use peerage_cluster::roster::{Roster, strangers};
+use peerage_crdt::{
+    Checked, DOCUMENT_BYTES_MAX, Document, Edit, FIELDS_MAX, Field, Path, Replica, SignedChange,
+    Trials, for_one_commit,
+};
+use peerage_host::clock::rfc3339;
+use peerage_model::access::{Caller, Policy, Resource};
+use peerage_node::replica::{Edits, Views};
+use peerage_types::id::NodeId;
+
+use super::agent::to_the_end;
+use super::deeds::below;
+use super::failure::{member, not_written};
+use super::fitting::{self, Manner, Returns};
+use super::settings::{here_alone, transact_all};
+use super::{Agent, Answer, Serve, admit, secrets};
+
+/// How many changes are named that do not prove what they say.
+const WRONG_MAX: usize = 100;
+
+impl Serve<RevertSettings> for Agent {
+    async fn serve(&self, caller: &Caller, request: RevertSettings) -> Answer<WentBack> {
+        let (agent, caller) = (self.clone(), caller.clone());
+        to_the_end(async move { go_back(&agent, &caller, request).await }).await
+    }
+}
+
+async fn go_back(agent: &Agent, caller: &Caller, request: RevertSettings) -> Answer<WentBack> {
+    let RevertSettings { at, path, dry_run, wait, timeout } = request;
+    let membership = member(&agent.node)?;
+    let now_ms = agent.now_ms();
+    let back = Back { at_ms: at.ms(now_ms), now_ms, below: below(path.as_ref())? };
+    let (policy, by, look) = (agent.sign_in.rights().policy(), caller.clone(), back.clone());
+    let look = membership.replica.read(move |replica| {
+        look.check(replica)?;
+        let (mut documents, mut lost) = (Vec::new(), Vec::new());
+        for (path, document) in look.documents(replica) {
+            let (edit, unknown) = look.edit(document);
+            if edit.is_some() || !unknown.is_empty() {
+                may_write(&policy, &by, path)?;
+            }
+            let named =
+                |field: &Field| LostField { path: path.to_string(), field: field.to_string() };
+            lost.extend(unknown.into_iter().map(named));
+            let Some(edit) = edit else { continue };
+            let gone = document.fields().map(|(field, ..)| field).filter(|_| edit.remove);
+            documents.push(DocumentBack {
+                path: path.to_string(),
+                set: edit.set.keys().map(Field::to_string).collect(),
+                unset: gone.chain(&edit.unset).map(Field::to_string).collect(),
+            });
+        }
+        Ok::<_, ApiError>((documents, lost))
+    });
+    let (documents, lost) = look.await.map_err(not_written)??;
+    let wait_here = here_alone(&membership.roster(), wait);
+    let mut went = WentBack { documents, lost, commits: 0, dry_run, wait: wait_here };
+    if dry_run {
+        return Ok(went);
+    }
+    let decide = || {
+        let (back, by, policy) = (back.clone(), caller.clone(), agent.sign_in.rights().policy());
+        move |replica: &Replica, views: &Views| {
+            let edits = back.edits(replica);
+            edits.iter().try_for_each(|(path, _)| may_write(&policy, &by, path))?;
+            match back.below {
+                // What lies elsewhere may refer to it.
+                Some(_) => {
+                    let knows = |path: &Path| secrets::may_see(&policy, &by, path);
+                    let manner = Manner {
+                        returns: Returns::Whole,
+                        knows: &knows,
+                        ..Manner::plain(&views.roster)
+                    };
+                    fitting::fitted(replica, edits, manner)
+                }
+                None => secrets::sealed(replica, &views.roster, edits, false, &|_| false),
+            }
+        }
+    };
+    if let Some((commits, reached)) =
+        transact_all(&agent.node, caller, wait, timeout, decide).await?
+    {
+        (went.commits, went.wait) = (commits, reached);
+    }
+    Ok(went)
+}
+
+fn may_write(policy: &Policy, caller: &Caller, path: &Path) -> Result<(), ApiError> {
+    admit(policy, caller, RevertSettings::VERB.on(Resource::Setting(path.as_str())))
+}
+
+/// Where the settings go back to.
+#[derive(Clone)]
+struct Back {
+    at_ms: u64,
+    now_ms: u64,
+    below: Option<Path>,
+}
+
+impl Back {
+    /// Refuses a time of which nothing can be known: all settings would seem to be newer.
+    fn check(&self, replica: &Replica) -> Result<(), ApiError> {
+        let began = replica.changes().map(|change| change.at.wall_ms()).min().unwrap_or(0);
+        if self.at_ms >= began {
+            return Ok(());
+        }
+        let message = format!("this Data Center began at {}", rfc3339(began));
+        Err(ApiError::new(ErrorCode::Refused, message).hint("name a time since then"))
+    }
+
+    fn documents<'r>(
+        &'r self,
+        replica: &'r Replica,
+    ) -> impl Iterator<Item = (&'r Path, &'r Document)> {
+        let prefix = self.below.as_ref().map_or("", Path::as_str);
+        let is_meant =
+            |path: &Path| self.below.as_ref().is_none_or(|below| path.is_at_or_below(below));
+        replica.kept_documents(prefix).filter(move |(path, _)| is_meant(path))
+    }
+
+    /// What makes a document what it was, and the fields of which that is not known. `None` where it is as
+    /// it was.
+    fn edit<'d>(&self, document: &'d Document) -> (Option<Edit>, BTreeSet<&'d Field>) {
+        let (then, unknown) = document.at_time(self.at_ms, self.now_ms, Trials::Over);
+        if then.is_empty() && unknown.is_empty() {
+            let removal = Edit { remove: true, ..Edit::default() };
+            return (document.exists().then_some(removal), unknown);
+        }
+        let size: usize = then.iter().map(|(f, v)| f.as_str().len() + v.to_string().len()).sum();
+        if then.len() > FIELDS_MAX || size > DOCUMENT_BYTES_MAX {
+            // Two sides of a partition had made it larger than a write may.
+            return (None, then.keys().filter_map(|field| document.field(field)).collect());
+        }
+        let now: BTreeMap<_, _> =
+            document.fields().map(|(field, value, _)| (field, value)).collect();
+        let stays = |field: &Field| unknown.contains(field);
+        let gone = now.keys().filter(|field| !then.contains_key(**field) && !stays(field));
+        let unset = gone.map(|field| (*field).clone()).collect();
+        let differs = |(field, value): &(Field, _)| !stays(field) && now.get(field) != Some(&value);
+        let set = then.into_iter().filter(differs).collect();
+        let edit = Edit { set, unset, ..Edit::default() };
+        let changes = !edit.set.is_empty() || !edit.unset.is_empty();
+        (changes.then_some(edit), unknown)
+    }
+
+    /// The edits of the next commit: as many as fit.
+    fn edits(&self, replica: &Replica) -> Edits {
+        let edits = self.documents(replica);
+        let edits =
+            edits.filter_map(|(path, document)| Some((path.clone(), self.edit(document).0?)));
+        for_one_commit(edits, 0)
+    }
+}
+
+impl Serve<VerifyHistory> for Agent {
+    async fn serve(&self, _: &Caller, _: VerifyHistory) -> Answer<Verified> {
+        let membership = member(&self.node)?;
+        let roster = membership.roster();
+        let look = |replica: &Replica| (replica.changes().cloned().collect(), strangers(replica));
+        let (changes, strangers) = membership.replica.read(look).await.map_err(not_written)?;
+        // So many signatures take a while, and others go on meanwhile.
+        let verified =
+            tokio::task::spawn_blocking(move || verified(changes, &roster, &strangers)).await;
+        verified.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))
+    }
+}
+
+fn verified(
+    mut changes: Vec<SignedChange>,
+    roster: &Roster,
+    strangers: &BTreeSet<NodeId>,
+) -> Verified {
+    changes.sort_by_key(|change| change.stamp());
+    let mut checked = Checked::default();
+    let mut verified = Verified { changes: changes.len(), ..Verified::default() };
+    let mut nodes = BTreeSet::new();
+    for change in changes {
+        let writer = change.dot.writer.node;
+        nodes.insert(writer);
+        let signed = SignedChange::verify_next(&change.encoded(), &mut checked);
+        let why = match signed {
+            Err(error) => error.to_string(),
+            Ok(_) if roster.member(&writer).is_none() || strangers.contains(&writer) => {
+                "it is signed by a key that was never let in".to_owned()
+            }
+            Ok(_) => continue,
+        };
+        if verified.wrong.len() < WRONG_MAX {
+            verified.wrong.push(WrongChange {
+                path: change.path.to_string(),
+                stamp: change.stamp().to_string(),
+                writer: roster.name_of(&writer),
+                why,
+            });
+        }
+    }
+    verified.nodes = nodes.len();
+    verified
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use peerage_crdt::{Actor, Limits};
+    use peerage_types::id::DataCenterId;
+    use peerage_types::identity::Keypair;
+    use peerage_types::time::Now;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_change_that_was_altered_is_named() {
+        let mut replica =
+            Replica::new(DataCenterId([7; 16]), Keypair::from_seed([1; 32]), Limits::default());
+        let actor = Actor { who: "root".into(), via: "socket".into() };
+        let now = Now { mono: std::time::Duration::ZERO, wall_ms: 1_000 };
+        let set = [("x".parse().unwrap(), json!("harmless"))].into();
+        let edit = Edit { set, ..Edit::default() };
+        let (written, _) = replica.write(&"a".parse().unwrap(), edit, actor, 1, now).unwrap();
+        let bytes = written.change.unwrap().bytes();
+        let at = bytes.windows(8).position(|part| part == b"harmless").unwrap();
+        let altered = [&bytes[..at], b"harmful!", &bytes[at + 8..]].concat();
+        let wrong = |bytes: Arc<[u8]>| {
+            verified(
+                vec![SignedChange::trust(bytes).unwrap()],
+                &Roster::default(),
+                &BTreeSet::new(),
+            )
+            .wrong
+        };
+        assert!(wrong(altered.into())[0].why.contains("signature"));
+        assert!(wrong(bytes)[0].why.contains("never let in"));
+    }
+}

@@ -1,0 +1,199 @@
+//! Looking at guests.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use peerage_api::events::Told;
+use peerage_api::guests::{
+    Branch, GetGuest, GetTree, Guest, GuestChange, GuestDetail, Holder, ListGuests, Sample,
+    WatchGuests, WhoHas,
+};
+use peerage_api::target::Target;
+use peerage_api::{ApiError, ErrorCode, Span};
+use peerage_model::access::Caller;
+use peerage_model::guests::{Action, GuestKey, Need, mac};
+use peerage_types::id::NodeId;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use crate::api::calls::Target as Where;
+use crate::api::{Agent, Answer, Due, End, Items, List, Serve, Step, members};
+
+/// About how many bytes a guest takes in an answer.
+const GUEST_BYTES: usize = 1024;
+
+/// How long a stream gathers changes, and how long it waits at most until it looks again. A look renews the subscriptions.
+const SETTLE: Duration = Duration::from_millis(100);
+const LOOK_EVERY: Duration = Duration::from_secs(20);
+
+impl Serve<ListGuests> for Agent {
+    async fn serve(&self, caller: &Caller, request: ListGuests) -> Answer<List<Guest>> {
+        Ok(List::made(self.guests_of(caller, &self.target(&request.target)?).await))
+    }
+}
+
+impl Serve<GetTree> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetTree) -> Answer<List<Branch>> {
+        let mut tree = self.tree(caller, &self.target(&request.target)?).await;
+        if request.bare {
+            tree.iter_mut().for_each(|branch| branch.guests = Vec::new());
+        }
+        let bytes = |branch: &Branch| (branch.guests.len() + 1) * GUEST_BYTES;
+        let held = tree.iter().map(bytes).sum();
+        Ok(List::new(held, tree.into_iter().map(move |branch| Due::new(bytes(&branch), || branch))))
+    }
+}
+
+impl Serve<GetGuest> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        GetGuest { node, engine, key }: GetGuest,
+    ) -> Answer<GuestDetail> {
+        let (id, key) = (self.id_of(&node)?, GuestKey { engine, key });
+        let target = self.target(&format!("node:{id}"))?;
+        let (tree, detail) =
+            tokio::join!(self.tree(caller, &target), self.guests.detail(id, key.clone()));
+        let missing = || {
+            ApiError::new(ErrorCode::NotFound, format!("no guest {key} is known on {node}"))
+                .hint("`peerage guests` lists them")
+        };
+        let Branch { name, engines, guests, .. } = tree.into_iter().next().ok_or_else(missing)?;
+        let guest = guests
+            .into_iter()
+            .find(|it| it.engine == engine && it.key == key.key)
+            .ok_or_else(missing)?;
+        let seen = self.guests.glance(&[id]).remove(&id).ok_or_else(missing)?;
+        let listed = seen.inventory.guest(&key).ok_or_else(missing)?;
+        let effect = |action: Action| match action.need(engine, guest.state) {
+            Need::Engine => action.effect(listed),
+            Need::Nothing => format!("it is {} already", guest.state),
+            Need::Impossible(why) => why.to_owned(),
+        };
+        let status =
+            engines.iter().find(|status| (status.engine, status.user) == (engine, listed.user));
+        let samples = detail.samples.iter();
+        Ok(GuestDetail {
+            path: format!("/nodes/{name}/guests/{engine}/{}", key.key),
+            trouble: status.and_then(|status| status.trouble(&name)),
+            effects: Action::ALL.map(|action| (action.to_string(), effect(action))).into(),
+            samples: samples
+                .map(|it| Sample { cpu_percent: it.cpu_percent(), memory_bytes: it.memory_bytes() })
+                .collect(),
+            events: detail.history,
+            guest,
+        })
+    }
+}
+
+impl Serve<WatchGuests> for Agent {
+    async fn serve(&self, caller: &Caller, request: WatchGuests) -> Answer<Items<GuestChange>> {
+        let target = self.target(&request.target)?;
+        let (sender, steps) = mpsc::channel(1);
+        let (agent, caller) = (self.clone(), caller.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = agent.tell_changes(&caller, &target, &sender) => {}
+                () = sender.closed() => {}
+            }
+        });
+        Ok(Items {
+            steps,
+            end: End { after: request.lasts.map(Span::duration), items: request.limit },
+        })
+    }
+}
+
+impl Serve<WhoHas> for Agent {
+    async fn serve(&self, caller: &Caller, WhoHas { what }: WhoHas) -> Answer<List<Holder>> {
+        let what = what.trim();
+        let address = what
+            .trim_matches(['[', ']'])
+            .parse::<IpAddr>()
+            .ok()
+            .map(|it| it.to_canonical().to_string());
+        let address = address.or_else(|| mac(what));
+        // A name may have a space or a comma, which a target takes as the end of a value.
+        let pattern = what.replace(|c: char| c == ',' || c.is_whitespace(), "?");
+        let name = Target::of_guests(&format!("name:{pattern}"))
+            .map_err(|why| ApiError::new(ErrorCode::BadRequest, why))?;
+        let guests = self.guests_of(caller, &Target::default()).await.into_iter().filter(|guest| {
+            match &address {
+                Some(address) => guest.addresses.contains(address) || guest.macs.contains(address),
+                None => name.picks(guest) || guest.id == what,
+            }
+        });
+        let known = self.guests.known();
+        let nodes = members::members(&self.node).into_iter().filter(|member| match &address {
+            _ if member.state.is_gone() => false,
+            Some(address) => {
+                let is_at = |at: &String| {
+                    at.rsplit_once(':')
+                        .is_some_and(|(host, _)| host.trim_matches(['[', ']']) == address)
+                };
+                let has_mac = known
+                    .iter()
+                    .any(|(node, it)| it.macs.contains(address) && node.to_string() == member.id);
+                has_mac || member.addresses.iter().chain(&member.seen_at).any(is_at)
+            }
+            None => name.picks(member) || member.id == what,
+        });
+        let nodes =
+            nodes.map(|member| Holder { node: member.name, node_id: member.id, guest: None });
+        let guests = guests.map(|it| Holder {
+            node: it.node.clone(),
+            node_id: it.node_id.clone(),
+            guest: Some(it),
+        });
+        Ok(List::made(nodes.chain(guests).collect()))
+    }
+}
+
+impl Agent {
+    /// The id of the node that a caller names.
+    pub(super) fn id_of(&self, node: &str) -> Answer<NodeId> {
+        Ok(match self.named(node)? {
+            Where::Here => self.node.id(),
+            Where::There(other) => other.id,
+        })
+    }
+
+    async fn guests_of(&self, caller: &Caller, target: &Target) -> Vec<Guest> {
+        self.tree(caller, target).await.into_iter().flat_map(|branch| branch.guests).collect()
+    }
+
+    async fn tell_changes(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        steps: &mpsc::Sender<Step<Due<GuestChange>>>,
+    ) -> Option<()> {
+        let (mut news, mut told, mut count) = (self.news(), BTreeMap::new(), 0_u64);
+        steps.send(Step { id: count.to_string(), told: None }).await.ok()?;
+        loop {
+            let mut before = std::mem::take(&mut told);
+            let mut changes = Vec::new();
+            for guest in self.guests_of(caller, target).await {
+                let key = (guest.node_id.clone(), guest.engine, guest.key.clone());
+                if !before.remove(&key).is_some_and(|before| guest.is_as(&before)) {
+                    changes.push(GuestChange { gone: false, guest: guest.clone() });
+                }
+                told.insert(key, guest);
+            }
+            for change in changes
+                .into_iter()
+                .chain(before.into_values().map(|guest| GuestChange { gone: true, guest }))
+            {
+                count += 1;
+                steps
+                    .send(Step { id: count.to_string(), told: Some(Told::Item(Due::made(change))) })
+                    .await
+                    .ok()?;
+            }
+            let _ = timeout(LOOK_EVERY, news.next()).await;
+            // A large Data Center is looked at less often: a look at a guest takes some microseconds.
+            sleep(SETTLE + Duration::from_micros(50) * told.len() as u32).await;
+        }
+    }
+}

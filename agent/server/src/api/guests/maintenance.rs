@@ -1,0 +1,171 @@
+//! The maintenance of nodes. A node drains and resumes itself; any node can set or take the mark alone.
+
+use peerage_api::guests::{DrainNode, DrainReport, DrainStep, ResumeNode, StepOutcome};
+use peerage_api::{ApiError, ErrorCode, Wait};
+use peerage_crdt::Replica;
+use peerage_model::access::{Area, Caller, Resource, Verb};
+use peerage_model::guests::{Maintenance, Phase};
+use peerage_node::replica::Views;
+use peerage_services::guests::Drain;
+use peerage_types::id::NodeId;
+use serde::Serialize;
+use serde_json::json;
+
+use super::steering::checked;
+use crate::api::agent::to_the_end;
+use crate::api::failure::member;
+use crate::api::rights::admit;
+use crate::api::{Agent, Answer, Happening, Serve, settings};
+
+impl Serve<DrainNode> for Agent {
+    async fn serve(&self, caller: &Caller, request: DrainNode) -> Answer<DrainReport> {
+        let (membership, node, timeout) =
+            (member(&self.node)?, self.id_of(&request.node)?, checked(request.timeout)?);
+        if request.mark_only {
+            let before = self.marks().maintenance(&node).cloned();
+            let phase = before.as_ref().map_or(Phase::Marked, |before| before.phase);
+            let maintenance = Maintenance::in_phase(
+                before,
+                phase,
+                (&self.who(caller), &request.reason),
+                self.now_ms(),
+            );
+            return self.mark(caller, node, Some(maintenance), request.dry_run).await;
+        }
+        if node != membership.me {
+            return self.ask_of(caller, node, "drain", &request).await;
+        }
+        let drains = self.guests.drains.clone();
+        let plan = self.admit_steps(caller, drains.plan_drain(&membership).await)?;
+        if request.dry_run {
+            return Ok(plan);
+        }
+        let drain = Drain {
+            membership,
+            actor: caller.actor(),
+            by: self.who(caller),
+            reason: request.reason,
+            timeout,
+        };
+        let (agent, detach) = (self.clone(), request.detach);
+        to_the_end(async move {
+            let turn = drains.begin(&drain).await?;
+            let shown = DrainReport {
+                maintenance: agent.marks().maintenance(&node).cloned(),
+                ..plan.clone()
+            };
+            let draining = tokio::spawn(async move { drains.drain(&drain, plan, turn).await });
+            if detach { Ok(shown) } else { draining.await.unwrap_or(Ok(shown)) }
+        })
+        .await
+    }
+}
+
+impl Serve<ResumeNode> for Agent {
+    async fn serve(&self, caller: &Caller, request: ResumeNode) -> Answer<DrainReport> {
+        let (membership, node) = (member(&self.node)?, self.id_of(&request.node)?);
+        if request.mark_only {
+            return self.mark(caller, node, None, request.dry_run).await;
+        }
+        if node != membership.me {
+            return self.ask_of(caller, node, "resume", &request).await;
+        }
+        let drains = self.guests.drains.clone();
+        let plan = self.admit_steps(caller, drains.plan_resume(&membership))?;
+        if request.dry_run {
+            return Ok(plan);
+        }
+        let drain = Drain {
+            membership,
+            actor: caller.actor(),
+            by: self.who(caller),
+            reason: String::new(),
+            timeout: None,
+        };
+        let resuming = tokio::spawn(async move { drains.resume(&drain).await });
+        if request.detach { Ok(plan) } else { resuming.await.unwrap_or(Ok(plan)) }
+    }
+}
+
+impl Agent {
+    /// The plan as the caller may see it, if the caller may start and stop each guest that it touches.
+    fn admit_steps(&self, caller: &Caller, mut plan: DrainReport) -> Answer<DrainReport> {
+        let (policy, node) = (self.sign_in.rights().policy(), plan.node.clone());
+        let may = |verb: Verb, step: &DrainStep| {
+            admit(
+                &policy,
+                caller,
+                verb.on(Resource::Guest {
+                    node: &node,
+                    engine: step.engine.word(),
+                    key: &step.key,
+                }),
+            )
+        };
+        let is_planned = |step: &DrainStep| step.outcome == StepOutcome::Planned;
+        let may_see = |step: &DrainStep| may(Verb::audit(Area::Guest), step).is_ok();
+        for step in plan.steps.iter().filter(|step| is_planned(step)) {
+            may(Verb::POWER, step).map_err(|error| match may_see(step) {
+                true => error,
+                false => ApiError::new(ErrorCode::Forbidden, format!("that takes guest.power on all guests of {node}"))
+                    .hint(format!("have the role GuestOperator granted on /nodes/{node}, or only set or take the mark")),
+            })?;
+        }
+        plan.steps.retain(|step| is_planned(step) || may_see(step));
+        Ok(plan)
+    }
+
+    async fn ask_of(
+        &self,
+        caller: &Caller,
+        node: NodeId,
+        deed: &str,
+        request: &(impl Serialize + Sync),
+    ) -> Answer<DrainReport> {
+        let mut body = json!(request);
+        body.as_object_mut().map(|fields| fields.remove("node"));
+        let there = self.reach(caller, node).await.map_err(|error| match error.code {
+            ErrorCode::NodeUnreachable => {
+                error.hint("--mark-only sets or takes the mark without the node")
+            }
+            _ => error,
+        });
+        let report = there?.post(&format!("members/{node}/{deed}"), &body).await?;
+        self.guests.refresh(node);
+        Ok(report)
+    }
+
+    /// Sets or takes the mark of a node, and touches no guest.
+    async fn mark(
+        &self,
+        caller: &Caller,
+        node: NodeId,
+        mark: Option<Maintenance>,
+        dry_run: bool,
+    ) -> Answer<DrainReport> {
+        let (name, marks) = (self.name_of(&node), self.marks());
+        let forgotten =
+            marks.stopped(&node).iter().filter(|_| mark.is_none()).map(|stopped| DrainStep {
+                engine: stopped.guest.engine,
+                key: stopped.guest.key.clone(),
+                name: stopped.name.clone(),
+                outcome: StepOutcome::Left,
+                message: "the drain has stopped it, and no resume will start it".to_owned(),
+            });
+        let steps = forgotten.collect();
+        if !dry_run && mark.as_ref() != self.marks().maintenance(&node) {
+            let edit =
+                mark.as_ref().map_or_else(|| Maintenance::end(&node), |mark| mark.edit(&node));
+            let decision = move |_: &Replica, _: &Views| Ok(vec![edit]);
+            settings::transact(&self.node, caller, Wait::Local, None, decision).await?;
+            let words =
+                if mark.is_some() { "is in maintenance (marked)" } else { "is out of maintenance" };
+            let message = format!("{name} {words}, by {}", self.who(caller));
+            self.node
+                .happenings()
+                .tell(Happening::here("maintenance", &name, message), self.now_ms());
+        }
+        let maintenance = self.marks().maintenance(&node).cloned();
+        self.admit_steps(caller, DrainReport { node: name, maintenance, steps, unseen: Vec::new() })
+    }
+}

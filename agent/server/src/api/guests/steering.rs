@@ -1,0 +1,183 @@
+//! Power and tags.
+
+use std::time::Duration;
+
+use peerage_api::guests::{PowerGuest, Powered, TagGuest, TagNode, Tagged};
+use peerage_api::text::url_encoded;
+use peerage_api::{ApiError, ErrorCode, Span, Wait};
+use peerage_crdt::Replica;
+use peerage_model::access::{Area, Caller, Resource, Verb, decide};
+use peerage_model::guests::{DEADLINE_MAX, GuestKey, TagRules};
+use peerage_node::replica::Views;
+use peerage_services::guests::Wish;
+use peerage_types::id::NodeId;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::api::calls::Target;
+use crate::api::{Agent, Answer, Happening, Serve, settings};
+
+/// How long the id of an operation may be.
+const ID_BYTES_MAX: usize = 64;
+
+/// How often an action is sent again when its answer was lost, and after how long.
+const REPEATS: u32 = 3;
+const REPEAT_AFTER: Duration = Duration::from_secs(1);
+
+impl Serve<PowerGuest> for Agent {
+    async fn serve(&self, caller: &Caller, request: PowerGuest) -> Answer<Powered> {
+        let timeout = checked(request.timeout)?;
+        let operation = request.operation.clone().unwrap_or_else(Wish::new_id);
+        if !(1..=ID_BYTES_MAX).contains(&operation.len())
+            || !operation.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
+        {
+            let message = format!(
+                "the id of an operation has 1 to {ID_BYTES_MAX} letters, digits and hyphens"
+            );
+            return Err(ApiError::new(ErrorCode::BadRequest, message));
+        }
+        let (guest, action) =
+            (GuestKey { engine: request.engine, key: request.key }, request.action);
+        let wish = Wish { guest, action, timeout, operation, by: self.who(caller) };
+        match self.named(&request.node)? {
+            Target::Here => self.guests.power.act(wish).await,
+            Target::There(node) => {
+                let powered =
+                    self.power_on(caller, (node.id, &node.name), wish, request.timeout).await?;
+                self.guests.refresh(node.id);
+                Ok(powered)
+            }
+        }
+    }
+}
+
+impl Serve<TagNode> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        TagNode { node, add, remove }: TagNode,
+    ) -> Answer<Tagged> {
+        let id = self.id_of(&node)?;
+        self.tag(caller, id, None, add, remove).await?;
+        Ok(Tagged { name: self.name_of(&id), tags: self.marks().tags_of_node(&id).to_vec() })
+    }
+}
+
+impl Serve<TagGuest> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        TagGuest { node, engine, key, add, remove }: TagGuest,
+    ) -> Answer<Tagged> {
+        let (id, guest) = (self.id_of(&node)?, GuestKey { engine, key });
+        // The tags of a guest that is gone can still be taken away.
+        let seen = self.guests.survey(&[id]).await.remove(&id);
+        let listed = seen.as_ref().and_then(|seen| seen.inventory.guest(&guest));
+        if let Some(tag) =
+            remove.iter().find(|tag| listed.is_some_and(|listed| listed.tags.contains(tag)))
+        {
+            let message = format!("{engine} gives the tag {tag} to this guest");
+            return Err(ApiError::new(ErrorCode::Refused, message).hint("take it away there"));
+        }
+        if !add.is_empty() && listed.is_none() {
+            let message = format!("no guest {guest} is known on {node}");
+            return Err(
+                ApiError::new(ErrorCode::NotFound, message).hint("`peerage guests` lists them")
+            );
+        }
+        self.tag(caller, id, Some(guest.clone()), add, remove).await?;
+        let tags = self.marks().tags_of_guest(&id, engine, &guest.key).to_vec();
+        Ok(Tagged { name: format!("{}/{guest}", self.name_of(&id)), tags })
+    }
+}
+
+impl Agent {
+    pub(super) fn name_of(&self, node: &NodeId) -> String {
+        self.sign_in.rights().policy().roster.name_of(node)
+    }
+
+    /// The caller, with the member through which it asks.
+    pub(super) fn who(&self, caller: &Caller) -> String {
+        match caller {
+            Caller::Forwarded(forwarded) => {
+                format!("{} via {}", forwarded.asker, self.name_of(&forwarded.by))
+            }
+            _ => caller.actor().who,
+        }
+    }
+
+    /// Has another node do an action. That node decides by its own copy of the rights.
+    async fn power_on(
+        &self,
+        caller: &Caller,
+        (node, name): (NodeId, &str),
+        wish: Wish,
+        timeout: Option<Span>,
+    ) -> Answer<Powered> {
+        let Wish { guest, action, operation, by, .. } = wish;
+        let path =
+            format!("guests/{node}/{}/{}/power", guest.engine, url_encoded(&guest.key, false));
+        let body = json!({"action": action, "timeout": timeout, "operation": operation});
+        let there = self.reach(caller, node).await?;
+        let data = json!({"id": node, "engine": guest.engine, "key": guest.key, "operation": operation, "step": "sent"});
+        let sent = Happening::here(
+            "guest-power",
+            name,
+            format!("{name}/{guest}: {by} asks to {action} it; sent to {name}"),
+        );
+        self.node.happenings().tell(Happening { data, ..sent }, self.now_ms());
+        let mut answer = there.post(&path, &body).await;
+        for _ in 0..REPEATS {
+            if !answer.as_ref().is_err_and(|error| error.code == ErrorCode::NodeUnreachable) {
+                return answer;
+            }
+            sleep(REPEAT_AFTER).await;
+            if let Ok(there) = self.reach(caller, node).await {
+                answer = there.post(&path, &body).await;
+            }
+        }
+        answer.map_err(|error| match error.code {
+            ErrorCode::NodeUnreachable => error.hint(format!(
+                "whether it was done is not known; asked again with `--operation {operation}`, it is done at most once"
+            )),
+            _ => error,
+        })
+    }
+
+    async fn tag(
+        &self,
+        caller: &Caller,
+        node: NodeId,
+        guest: Option<GuestKey>,
+        add: Vec<String>,
+        remove: Vec<String>,
+    ) -> Answer<()> {
+        let rules_all = Verb::modify(Area::DataCenter).on(Resource::Root);
+        let rules_all = decide(&self.sign_in.rights().policy(), caller, rules_all).allows();
+        let decision = move |replica: &Replica, views: &Views| {
+            let edit = views.marks.tagging(&node, guest.as_ref(), (&add, &remove));
+            let edit = edit.map_err(|why| ApiError::new(ErrorCode::BadRequest, why))?;
+            let rules = TagRules::of(replica, &views.marks);
+            if let Some(tag) =
+                add.iter().chain(&remove).find(|tag| !rules_all && rules.reserve(tag))
+            {
+                let message = format!("the tag {tag} is given and taken only with dc.modify on /");
+                return Err(ApiError::new(ErrorCode::Forbidden, message).hint(
+                    "`registered-tags` and `user-tag-access` of the setting `options` say so",
+                ));
+            }
+            Ok(edit.into_iter().collect())
+        };
+        settings::transact(&self.node, caller, Wait::Local, None, decision).await.map(drop)
+    }
+}
+
+/// The time that a caller gives a guest.
+pub(super) fn checked(timeout: Option<Span>) -> Answer<Option<Duration>> {
+    match timeout.map(Span::duration) {
+        Some(timeout) if timeout < Duration::from_secs(1) || timeout > DEADLINE_MAX => {
+            Err(ApiError::new(ErrorCode::BadRequest, "a guest is given from 1s to 1h"))
+        }
+        timeout => Ok(timeout),
+    }
+}

@@ -1,0 +1,238 @@
+//! The tree of the Data Center, as one caller may see it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peerage_api::guests::{Branch, EngineStatus, Guest, Host};
+use peerage_api::members::MemberState;
+use peerage_api::target::Target;
+use peerage_api::{ApiError, ErrorCode};
+use peerage_host::clock::rfc3339;
+use peerage_model::access::{Area, Caller, Policy, Resource, Verb, decide};
+use peerage_model::guests::{
+    self as rules, GuestKey, Health, Load, Marks, SourceStatus, State, hosts,
+};
+use peerage_services::guests::Seen;
+use peerage_types::id::NodeId;
+
+use crate::api::{Agent, Answer, members};
+
+const AUDIT: Verb = Verb::audit(Area::Guest);
+
+/// A node of the tree, before its guests are known.
+pub(super) struct Stem {
+    pub(super) id: NodeId,
+    name: String,
+    state: MemberState,
+}
+
+impl Agent {
+    /// The nodes on which the guests of a target may be, and their guests. It waits at most a second.
+    pub(super) async fn tree(&self, caller: &Caller, target: &Target) -> Vec<Branch> {
+        let stems = self.stems(target);
+        let seen = self.guests.survey(&stems.iter().map(|stem| stem.id).collect::<Vec<_>>()).await;
+        self.branches(caller, target, stems, &seen)
+    }
+
+    /// The same at once, from what is known. What was not known yet is news a moment later.
+    pub fn tree_now(&self, caller: &Caller, target: &Target) -> Vec<Branch> {
+        if !decide(&self.sign_in.rights().policy(), caller, AUDIT.on(Resource::Anywhere)).allows() {
+            return Vec::new();
+        }
+        let stems = self.stems(target);
+        let seen = self.guests.glance(&stems.iter().map(|stem| stem.id).collect::<Vec<_>>());
+        self.branches(caller, target, stems, &seen)
+    }
+
+    /// Reads a choice of guests.
+    ///
+    /// # Errors
+    /// It is misspelt, or names a node that does not exist.
+    pub(super) fn target(&self, text: &str) -> Answer<Target> {
+        let target =
+            Target::of_guests(text).map_err(|why| ApiError::new(ErrorCode::BadRequest, why))?;
+        let all = self.stems(&Target::default());
+        let is_known = |name: &String| {
+            all.iter().any(|it| it.name.to_lowercase() == *name || it.id.to_string() == *name)
+        };
+        let unknown = target.named_nodes().find(|name| !is_known(name));
+        unknown.map_or(Ok(target), |name| {
+            Err(ApiError::new(ErrorCode::NotFound, format!("there is no node {name:?}"))
+                .hint("`peerage members` lists them"))
+        })
+    }
+
+    pub(super) fn stems(&self, target: &Target) -> Vec<Stem> {
+        let me = self.node.id();
+        let mut stems = vec![Stem { id: me, name: self.node.name(), state: MemberState::Alive }];
+        let marks = self.marks();
+        if let Some(membership) = self.node.membership() {
+            let (roster, standings) = (membership.roster(), membership.members.standings());
+            stems.extend(roster.current().filter(|member| member.id != me).map(|member| {
+                let state = standings
+                    .get(&member.id)
+                    .map_or(MemberState::Suspect, |it| members::shown(it.state));
+                Stem { id: member.id, name: member.name.clone(), state }
+            }));
+        }
+        stems.retain(|stem| {
+            target.may_pick_on(&stem.name, &stem.id.to_string(), marks.tags_of_node(&stem.id))
+        });
+        stems.sort_by(|a, b| a.name.cmp(&b.name));
+        stems
+    }
+
+    pub(super) fn marks(&self) -> std::sync::Arc<Marks> {
+        self.node.membership().map(|membership| membership.marks()).unwrap_or_default()
+    }
+
+    fn branches(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        stems: Vec<Stem>,
+        seen: &BTreeMap<NodeId, Seen>,
+    ) -> Vec<Branch> {
+        let known = self.guests.known();
+        let hosts =
+            hosts(&known.iter().map(|(node, inventory)| (*node, &**inventory)).collect::<Vec<_>>());
+        let (policy, marks, now_ms) = (self.sign_in.rights().policy(), self.marks(), self.now_ms());
+        let drawing =
+            Drawing { policy: &policy, caller, target, marks: &marks, hosts: &hosts, now_ms };
+        stems.into_iter().filter_map(|stem| drawing.branch(seen.get(&stem.id), stem)).collect()
+    }
+}
+
+/// What all branches of one answer are made with.
+struct Drawing<'d> {
+    policy: &'d Policy,
+    caller: &'d Caller,
+    target: &'d Target,
+    marks: &'d Marks,
+    /// For each member that is a guest: its host, and the guest.
+    hosts: &'d BTreeMap<NodeId, (NodeId, GuestKey)>,
+    now_ms: u64,
+}
+
+impl Drawing<'_> {
+    /// `None` where the caller may see neither the node's guests as a whole, nor one of them.
+    fn branch(&self, seen: Option<&Seen>, Stem { id: node, name, state }: Stem) -> Option<Branch> {
+        let (id, age) = (node.to_string(), seen.and_then(|seen| seen.age));
+        let host = self
+            .hosts
+            .get(&node)
+            .filter(|(host, guest)| self.may_see(&host.to_string(), guest.engine, &guest.key));
+        let mut branch = Branch {
+            tags: self.marks.tags_of_node(&node).to_vec(),
+            maintenance: self.marks.maintenance(&node).cloned(),
+            host: host.map(|(host, it)| Host {
+                node: self.policy.roster.name_of(host),
+                engine: it.engine,
+                key: it.key.clone(),
+            }),
+            known: seen.is_some(),
+            age_s: age.map(seconds),
+            engines: Vec::new(),
+            guests: Vec::new(),
+            name,
+            id,
+            state,
+        };
+        let sees_all =
+            decide(self.policy, self.caller, AUDIT.on(Resource::Node(&branch.id))).allows();
+        let Some(Seen { inventory, loads, .. }) = seen else { return sees_all.then_some(branch) };
+        let inside: Vec<_> = self.hosts.iter().filter(|(_, (host, _))| *host == node).collect();
+        let (mut guests, mut sources) = (Vec::new(), Vec::new());
+        for (at, guest) in inventory.guests.iter().enumerate() {
+            if !self.may_see(&branch.id, guest.engine, guest.key()) {
+                continue;
+            }
+            if !sources.contains(&guest.source()) {
+                sources.push(guest.source());
+            }
+            let member = inside
+                .iter()
+                .find(|(_, (_, it))| (it.engine, &*it.key) == (guest.engine, guest.key()));
+            let (status, load) =
+                (inventory.status(guest.source()), loads.get(at).copied().unwrap_or_default());
+            let mut shown = self.guest(&branch, guest, status, load);
+            shown.member = member.map(|(member, _)| self.policy.roster.name_of(member));
+            let given = self.marks.tags_of_guest(&node, guest.engine, guest.key());
+            shown.tags.extend(given.iter().filter(|tag| !guest.tags.contains(tag)).cloned());
+            if self.target.picks(&shown) {
+                guests.push(shown);
+            }
+        }
+        guests.sort_by(|a, b| (&a.name, a.engine).cmp(&(&b.name, b.engine)));
+        let engines =
+            inventory.sources.iter().filter(|status| sees_all || sources.contains(&status.source));
+        branch.engines = engines.map(|status| self.engine(status, sees_all)).collect();
+        branch.guests = guests;
+        (sees_all || !sources.is_empty()).then_some(branch)
+    }
+
+    fn guest(
+        &self,
+        branch: &Branch,
+        guest: &rules::Guest,
+        status: Option<&SourceStatus>,
+        load: Load,
+    ) -> Guest {
+        let health = status.map_or(Health::Ok, |status| status.health);
+        let age_s = status.and_then(|status| self.age_s(status)).or(branch.age_s);
+        let is_unknown = branch.state == MemberState::Down || health == Health::Absent;
+        let load = if branch.age_s.is_some() || is_unknown { Load::default() } else { load };
+        Guest {
+            node: branch.name.clone(),
+            node_id: branch.id.clone(),
+            name: guest.name.clone(),
+            engine: guest.engine,
+            id: guest.id.clone(),
+            key: guest.key().to_owned(),
+            kind: guest.kind,
+            state: if is_unknown { State::Unknown } else { guest.state },
+            engine_state: guest.word.clone(),
+            since: guest.since_ms.map(rfc3339),
+            cpu_percent: load.cpu_percent(),
+            memory_bytes: load.memory_bytes(),
+            addresses: guest.addresses.iter().map(ToString::to_string).collect(),
+            macs: guest.macs.clone(),
+            image: guest.image.clone(),
+            managed_by: guest.manager.clone(),
+            tags: guest.tags.clone(),
+            node_tags: branch.tags.clone(),
+            engine_health: health,
+            age_s,
+            member: None,
+        }
+    }
+
+    fn engine(&self, status: &SourceStatus, sees_all: bool) -> EngineStatus {
+        EngineStatus {
+            engine: status.source.engine,
+            user: status.source.user,
+            health: status.health,
+            message: Some(status.why.clone()).filter(|why| !why.is_empty()),
+            age_s: self.age_s(status),
+            running: status.running.filter(|_| sees_all),
+        }
+    }
+
+    fn age_s(&self, status: &SourceStatus) -> Option<f64> {
+        status.known_ms.map(|ms| seconds(Duration::from_millis(self.now_ms.saturating_sub(ms))))
+    }
+
+    fn may_see(&self, node: &str, engine: rules::Engine, key: &str) -> bool {
+        decide(
+            self.policy,
+            self.caller,
+            AUDIT.on(Resource::Guest { node, engine: engine.word(), key }),
+        )
+        .allows()
+    }
+}
+
+/// In steps of a tenth.
+fn seconds(age: Duration) -> f64 {
+    (age.as_secs_f64() * 10.0).round() / 10.0
+}

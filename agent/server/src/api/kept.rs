@@ -1,0 +1,73 @@
+//! What a backup file answers: the operations that read settings, without an agent.
+
+use std::path::Path;
+
+use peerage_api::backup::BackupContents;
+use peerage_api::settings::{GetDocument, GetHistory, ListDocuments};
+use peerage_api::{ApiError, ErrorCode, Operation, Outline};
+use peerage_crdt as replica;
+use peerage_node::backup::Backup;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::failure::{bad_name, not_read};
+use super::{Answer, settings};
+
+/// What a backup holds.
+///
+/// # Errors
+/// Why it cannot be read.
+pub fn look_at_kept(path: &Path) -> Answer<BackupContents> {
+    Ok(read(path)?.contents())
+}
+
+/// Asks a backup as an agent is asked: `fields` are those of the operation, and the answer is as the
+/// agent's would be.
+///
+/// # Errors
+/// Why it cannot be read, or what the operation answers.
+pub fn ask_kept(path: &Path, asked: Outline, fields: Value) -> Answer<Value> {
+    let Backup { replica, roster, .. } = read(path)?;
+    if asked.path == ListDocuments::PATH {
+        let ListDocuments { prefix, full, at } = request(fields)?;
+        if prefix.starts_with('@') {
+            return Err(bad_name(&replica::NameError::Reserved));
+        }
+        if let Some(at) = at {
+            // What a span leads back from is the time of the backup's latest change.
+            let latest = replica.changes().map(|change| change.at.wall_ms()).max().unwrap_or(0);
+            return answer(&settings::then(&replica, &roster, &prefix, at.ms(latest), latest));
+        }
+        let look = settings::look_at_all(&replica, &prefix);
+        return answer(&settings::listed(look, roster, full).all());
+    }
+    if asked.path == GetHistory::PATH {
+        let GetHistory { path: named } = request(fields)?;
+        let path = replica::Path::setting(&named).map_err(|e| bad_name(&e))?;
+        return answer(&settings::written(&replica, roster, &path, &named)?.all());
+    }
+    if asked.path == GetDocument::PATH && asked.method.only_looks() {
+        let get: GetDocument = request(fields)?;
+        if get.reveal {
+            let message = "a backup holds its secrets sealed, and no key that opens them";
+            return Err(ApiError::new(ErrorCode::Refused, message));
+        }
+        let path = replica::Path::setting(&get.path).map_err(|e| bad_name(&e))?;
+        return answer(&settings::shown(&replica, roster, path, get)?.make());
+    }
+    Err(ApiError::new(ErrorCode::BadRequest, "a backup does not answer this")
+        .hint("`settings list`, `get` and `history` read it"))
+}
+
+fn read(path: &Path) -> Answer<Backup> {
+    Backup::read(path).map_err(|error| not_read(&error))
+}
+
+fn request<O: DeserializeOwned>(fields: Value) -> Answer<O> {
+    serde_json::from_value(fields).map_err(|e| ApiError::new(ErrorCode::BadRequest, e.to_string()))
+}
+
+fn answer(output: &impl Serialize) -> Answer<Value> {
+    serde_json::to_value(output).map_err(|e| ApiError::new(ErrorCode::Internal, e.to_string()))
+}

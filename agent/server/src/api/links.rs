@@ -1,0 +1,206 @@
+//! Links: this node's own, shown and set, and the ones in use with the other members.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use peerage_api::links::{
+    ConfirmLinks, GetLinks, GetNodeLinks, LinkWish, Links, ListReach, OwnLink, PeerLinks, Reach,
+    Reached, ResetLinks, SetLinks,
+};
+use peerage_api::members::{Member, MemberState};
+use peerage_api::text::url_encoded;
+use peerage_api::{ApiError, ErrorCode, Operation};
+use peerage_host::clock::rfc3339;
+use peerage_host::links::{LinksError, LinksHandle, Origin};
+use peerage_mesh::PeerStatus;
+use peerage_model::access::{Caller, Resource, decide};
+use peerage_node::node::Node;
+use peerage_types::address::Address;
+use peerage_types::id::NodeId;
+use peerage_types::links::{Link, LinkError, Priority, in_order};
+use tokio::time::timeout;
+
+use super::failure::{member, standalone, unresolved};
+use super::settings::lasting;
+use super::{Agent, Answer, List, Serve, members};
+
+/// How long the dial of a member may take whose links are asked for.
+const MEASURED_WITHIN: Duration = Duration::from_secs(2);
+
+impl Serve<GetLinks> for Agent {
+    async fn serve(&self, _: &Caller, _: GetLinks) -> Answer<Links> {
+        Ok(links(&self.node, &self.links))
+    }
+}
+
+fn links(node: &Node, handle: &LinksHandle) -> Links {
+    let own = handle.own();
+    let peers = node.mesh().peers();
+    // The mesh has one port, so the IP address alone tells which of this node's addresses a peer
+    // dialled.
+    let dialled_at = |address: &Address| {
+        let ips: Vec<IpAddr> =
+            node.mesh().known(std::slice::from_ref(address)).iter().map(|at| at.ip()).collect();
+        let is_there = |p: &&PeerStatus| !p.dialled && p.local.is_some_and(|ip| ips.contains(&ip));
+        peers.iter().filter(is_there).count()
+    };
+    let links = own.links.iter().enumerate().map(|(index, link)| OwnLink {
+        address: link.address.to_string(),
+        rank: u32::try_from(index + 1).unwrap_or(u32::MAX),
+        priority: link.priority.into(),
+        name: link.name.clone(),
+        interface: link.interface.clone(),
+        peers_in: u32::try_from(dialled_at(&link.address)).unwrap_or(u32::MAX),
+    });
+    let (source, layer) = match own.origin {
+        Origin::Set => ("set", None),
+        Origin::Configured(layer) => ("config", Some(layer)),
+        Origin::Interfaces => ("interfaces", None),
+        Origin::Listen => ("listen", None),
+    };
+    let others = members::members(node).into_iter();
+    let others = others.filter(|m| !m.is_self && !m.state.is_gone());
+    Links {
+        source: source.into(),
+        layer,
+        overruled: own.overruled,
+        tried_until: own.tried_until_ms.map(rfc3339),
+        links: links.collect(),
+        peers: others.map(|member| peer_links(node, member)).collect(),
+    }
+}
+
+impl Serve<GetNodeLinks> for Agent {
+    async fn serve(&self, _: &Caller, request: GetNodeLinks) -> Answer<PeerLinks> {
+        let membership = member(&self.node)?;
+        let roster = membership.roster();
+        let id = roster.resolve(&request.node).map_err(|e| unresolved(&e))?.id;
+        // Among many members there is no connection with most. One is made, so that there is a path
+        // and a round trip to tell. If that fails, the answer says that nothing was measured.
+        if membership.members.kept().is_partial && membership.members.alive().contains(&id) {
+            let _ = timeout(MEASURED_WITHIN, membership.mesh.connect(id)).await;
+        }
+        let id = id.to_string();
+        let found = members::members(&self.node).into_iter().find(|member| member.id == id);
+        // The roster never forgets a node; this one may have left its Data Center in between.
+        found.map(|found| peer_links(&self.node, found)).ok_or_else(standalone)
+    }
+}
+
+fn peer_links(node: &Node, member: Member) -> PeerLinks {
+    let id: Option<NodeId> = member.id.parse().ok();
+    let peer: Option<PeerStatus> = id.and_then(|id| node.mesh().peer(id));
+    PeerLinks {
+        name: member.name,
+        id: member.id,
+        state: member.state,
+        address: peer.as_ref().and_then(|peer| peer.path.address()).map(|at| at.to_string()),
+        dialled: peer.as_ref().map(|peer| peer.dialled),
+        path: member.path,
+        rtt_ms: member.rtt_ms,
+        addresses: member.addresses,
+        seen_at: member.seen_at,
+    }
+}
+
+impl Serve<SetLinks> for Agent {
+    async fn serve(&self, _: &Caller, request: SetLinks) -> Answer<Links> {
+        let each: Result<Vec<Link>, LinkError> = request.links.into_iter().map(link).collect();
+        let wanted = each.and_then(in_order).map_err(|error| {
+            ApiError::new(ErrorCode::BadRequest, error.to_string()).hint(
+                "such as `peerage links set 10.0.1.5 pve-1.example.org:4747@2`; 1 is the best \
+                 priority",
+            )
+        })?;
+        let taken = match request.try_for.map(lasting).transpose()? {
+            Some(lasts) => self.links.try_out(wanted, lasts).await,
+            None => self.links.take(Some(wanted)).await,
+        };
+        taken.map_err(not_taken)?;
+        Ok(links(&self.node, &self.links))
+    }
+}
+
+impl Serve<ConfirmLinks> for Agent {
+    async fn serve(&self, _: &Caller, _: ConfirmLinks) -> Answer<Links> {
+        if !self.links.confirm().await.map_err(not_taken)? {
+            let message = "no links are tried now";
+            return Err(ApiError::new(ErrorCode::NotFound, message)
+                .hint("`peerage links` shows the links that hold; a trial may be over"));
+        }
+        Ok(links(&self.node, &self.links))
+    }
+}
+
+impl Serve<ResetLinks> for Agent {
+    async fn serve(&self, _: &Caller, _: ResetLinks) -> Answer<Links> {
+        self.links.take(None).await.map_err(not_taken)?;
+        Ok(links(&self.node, &self.links))
+    }
+}
+
+fn not_taken(error: LinksError) -> ApiError {
+    match error {
+        LinksError::Store(_) => ApiError::new(ErrorCode::Failed, error.to_string())
+            .hint("look at the disk of the agent's data folder, and at its journal"),
+        LinksError::Stopping => ApiError::new(ErrorCode::Busy, error.to_string()),
+    }
+}
+
+fn link(wish: LinkWish) -> Result<Link, LinkError> {
+    let LinkWish { address, priority, name } = wish;
+    let priority = priority.map(Priority::try_from).transpose()?.unwrap_or_default();
+    Ok(Link { address: address.parse()?, priority, name })
+}
+
+impl Serve<ListReach> for Agent {
+    async fn serve(&self, caller: &Caller, request: ListReach) -> Answer<List<Reach>> {
+        let limit = request.limit.map_or(ListReach::MEMBERS_MAX, |limit| limit.get() as usize);
+        let limit = limit.min(ListReach::MEMBERS_MAX);
+        let after = request.after.unwrap_or_default();
+        let listed = || -> Vec<Member> {
+            let members = members::members(&self.node).into_iter();
+            members.filter(|it| !it.state.is_gone() && it.name > after).take(limit).collect()
+        };
+        let mut members = listed();
+        let own = self.node.id().to_string();
+        let has_row =
+            matches!(caller, Caller::Forwarded(_)) || members.iter().any(|member| member.id == own);
+        if has_row && request.measure {
+            let alive = members.iter().filter(|it| it.state == MemberState::Alive && !it.is_self);
+            let policy = self.sign_in.rights().policy();
+            let may_see = |member: &&Member| {
+                decide(&policy, caller, ListReach::VERB.on(Resource::Node(&member.id))).allows()
+            };
+            let dials = alive
+                .filter(may_see)
+                .filter_map(|it| Some(self.node.mesh().connect(it.id.parse().ok()?)));
+            // What is not connected by then is told as not measured. The members are asked in up to
+            // two groups, and all must answer within two seconds.
+            let _ = timeout(MEASURED_WITHIN / 3, join_all(dials)).await;
+            members = listed();
+        }
+        let to = |member: &Member| Reached {
+            id: member.id.clone(),
+            state: member.state.clone(),
+            path: member.path.clone(),
+            rtt_ms: member.rtt_ms,
+        };
+        let mut rows = Vec::new();
+        if has_row {
+            let to = members.iter().filter(|member| !member.is_self).map(to).collect();
+            rows.push(Reach { name: self.node.name(), id: own, to });
+        }
+        // The others know the same members, or will soon.
+        let measure = if request.measure { "&measure=true" } else { "" };
+        let after = url_encoded(&after, false);
+        let path = format!("reachability?limit={limit}&after={after}{measure}");
+        let is_wanted = |member: &Member| members.iter().any(|wanted| wanted.id == member.id);
+        let told = self.listed_by_others(caller, &path, is_wanted).await.into_iter();
+        // Each member speaks for itself alone.
+        rows.extend(told.filter(|(from, row): &(_, Reach)| row.id == *from).map(|(_, row)| row));
+        rows.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        Ok(List::made(rows))
+    }
+}

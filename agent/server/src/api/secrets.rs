@@ -1,0 +1,165 @@
+//! Secrets in the settings: sealed as they are written, opened for those who may see them.
+
+use std::collections::BTreeMap;
+
+use peerage_api::secrets::{ExposedSecret, ListExposed, OF_USERS};
+use peerage_api::settings::Fields;
+use peerage_api::{ApiError, ErrorCode};
+use peerage_cluster::roster::Roster;
+use peerage_cluster::secrets::{self, Exposed, Sealer, Unopened};
+use peerage_crdt::{Document, Field, Path, Replica};
+use peerage_model::access::{Area, Caller, Policy, Resource, Subject, Verb};
+use peerage_model::settings::{self, Section};
+use peerage_node::feed::Happening;
+use peerage_node::replica::Edits;
+use peerage_types::sealing::is_sealed;
+use serde_json::Value;
+
+use super::failure::not_written;
+use super::{Agent, Answer, List, Serve, admit};
+
+/// How many nodes are named that have a key.
+const HOLDERS_NAMED: usize = 3;
+
+impl Serve<ListExposed> for Agent {
+    async fn serve(&self, _: &Caller, _: ListExposed) -> Answer<List<ExposedSecret>> {
+        let Some(membership) = self.node.membership() else { return Ok(List::made(Vec::new())) };
+        let roster = membership.roster();
+        let access = self.sign_in.rights().policy().access;
+        let look = move |replica: &Replica| {
+            let named = |path: &Path| match Subject::at(path) {
+                Some(Subject::User(id)) => format!("{OF_USERS}{}", access.name_of(&id)),
+                _ => path.to_string(),
+            };
+            let told = |Exposed { path, field, to }: Exposed| ExposedSecret {
+                path: named(&path),
+                field: field.to_string(),
+                known_to: to.iter().map(|node| roster.name_of(node)).collect(),
+            };
+            secrets::exposed(replica, &roster).into_iter().map(told).collect()
+        };
+        Ok(List::made(membership.replica.read(look).await.map_err(not_written)?))
+    }
+}
+
+impl Agent {
+    /// Lets a caller see the secrets of a document, and tells of it.
+    pub(super) fn admit_revealing(&self, caller: &Caller, path: &str) -> Answer<()> {
+        let policy = self.sign_in.rights().policy();
+        admit(&policy, caller, Verb::audit(Area::Secrets).on(Resource::Setting(path)))?;
+        let message = format!("the secrets of {path} were shown to {}", caller.actor().who);
+        let happening = Happening::here("secrets", &self.node.name(), message);
+        self.node.happenings().tell(happening, self.node.now().wall_ms);
+        Ok(())
+    }
+}
+
+/// Whether a caller may see the secrets of a document.
+pub(super) fn may_see(policy: &Policy, caller: &Caller, path: &Path) -> bool {
+    let right = Verb::audit(Area::Secrets).on(Resource::Setting(path.as_str()));
+    admit(policy, caller, right).is_ok()
+}
+
+/// Puts the values in the place of the sealed ones. Answers with why others do not open.
+pub(super) fn reveal(
+    replica: &Replica,
+    roster: &Roster,
+    path: &Path,
+    fields: &mut Fields,
+) -> BTreeMap<String, String> {
+    let mut why = BTreeMap::new();
+    for (name, value) in fields.iter_mut().filter(|(_, value)| is_sealed(value)) {
+        let Ok(field) = Field::named(name) else { continue };
+        match replica.open(path, &field, value) {
+            Ok(opened) => *value = opened,
+            Err(unopened) => drop(why.insert(name.clone(), in_words(&unopened, roster))),
+        }
+    }
+    why
+}
+
+/// Whether a value was sealed before in this document, so that it may come back as it is.
+fn is_known(document: Option<&Document>, field: &Field, value: &Value) -> bool {
+    let mut history = document.into_iter().flat_map(Document::history);
+    history.any(|(change, _)| change.set.get(field) == Some(value))
+}
+
+/// Whether a field is a secret: by its section, or because it was one before.
+fn is_secret(path: &Path, document: Option<&Document>, field: &Field, are_any: bool) -> bool {
+    match Section::of(path.as_str()) {
+        Some(_) => settings::is_secret(path.as_str(), field.as_str()),
+        None => {
+            let mut history = document.filter(|_| are_any).into_iter().flat_map(Document::history);
+            history.any(|(change, _)| change.set.get(field).is_some_and(is_sealed))
+        }
+    }
+}
+
+/// The edits with their secrets sealed, and the epoch that this took, if it is new. What says the same as
+/// before stays as it is, where `knows` tells that the caller may see that: others could guess.
+pub(super) fn sealed(
+    replica: &Replica,
+    roster: &Roster,
+    mut edits: Edits,
+    are_secret: bool,
+    knows: &dyn Fn(&Path) -> bool,
+) -> Answer<Edits> {
+    let (mut sealer, are_any) = (Sealer::new(replica, roster), secrets::are_used(replica));
+    for (path, edit) in &mut edits {
+        let document = replica.document(path);
+        let is_free = Section::of(path.as_str()).is_none();
+        for (field, value) in &mut edit.set {
+            if is_sealed(value) {
+                if !is_known(document, field, value) {
+                    let opened = replica.open(path, field, value);
+                    opened.map_err(|why| unopened(&why, field.as_str(), roster))?;
+                }
+                continue;
+            }
+            let is_secret = is_secret(path, document, field, are_any);
+            if are_secret && !is_free && !is_secret {
+                let message = format!("{path}: {field} is no secret in its section");
+                let hint =
+                    "leave `--secret` out: the secret fields of sections are sealed without it";
+                return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint));
+            }
+            if !(are_secret || is_secret) {
+                continue;
+            }
+            let stored = document.and_then(|document| document.value(field.as_str()));
+            let is_same = |stored: &&Value| {
+                knows(path) && replica.open(path, field, stored).as_ref() == Ok(value)
+            };
+            *value = match stored.filter(is_same) {
+                Some(stored) => stored.clone(),
+                None => sealer.seal(path, field, value, &mut rand::rng()),
+            };
+        }
+    }
+    edits.extend(sealer.made());
+    Ok(edits)
+}
+
+fn unopened(why: &Unopened, field: &str, roster: &Roster) -> ApiError {
+    let message = format!("the secret {field} cannot be written: {}", in_words(why, roster));
+    ApiError::new(ErrorCode::Refused, message).hint("give the value itself")
+}
+
+fn in_words(why: &Unopened, roster: &Roster) -> String {
+    match why {
+        Unopened::NoKey(holders) => {
+            let names = holders.iter().filter(|node| roster.is_current(node));
+            let names: Vec<String> = names.take(HOLDERS_NAMED).map(|n| roster.name_of(n)).collect();
+            match names.as_slice() {
+                [] => "no member has its key".to_owned(),
+                names => format!(
+                    "this node does not have its key yet, and gets it from a member: {}",
+                    names.join(", ")
+                ),
+            }
+        }
+        Unopened::Strange => {
+            "it was sealed for another document, or in another Data Center".to_owned()
+        }
+    }
+}

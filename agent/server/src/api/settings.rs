@@ -1,0 +1,803 @@
+//! The settings: read in one look at the replica, written through it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_api::settings::{
+    Conflict, Document, Edit, FieldMeta, Fields, GetDocument, GetHistory, HistoryEntry,
+    ListConflicts, ListDocuments, LosingEdit, RemoveDocument, Revert, SetFields, SettleConflict,
+    StampedDocument, WriteOutcome, WrittenChange,
+};
+use peerage_api::trial::Tried;
+use peerage_api::{ApiError, ErrorCode, Operation as _, Span, Wait, WaitOutcome};
+use peerage_cluster::roster::{Member, Roster};
+use peerage_cluster::secrets::is_epoch;
+use peerage_crdt::change::INLINE_BYTES_MAX;
+use peerage_crdt::{
+    self as replica, Dot, Field, Path, Replica, SignedChange, TRIAL_MAX, Trials, Written,
+};
+use peerage_host::clock::rfc3339;
+use peerage_model::access::{Caller, Policy, Resource};
+use peerage_model::settings;
+use peerage_node::membership::{Members, stalled};
+use peerage_node::node::Node;
+use peerage_node::replica::{Acknowledged, Edits, Views};
+use peerage_types::id::NodeId;
+use peerage_types::sealing::is_sealed;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::failure::{bad_name, member, not_transacted, not_written};
+use super::fitting::{self, Manner, Returns};
+use super::members::lag;
+use super::{Agent, Answer, Due, List, Serve, admit, secrets};
+
+/// How long `--wait` waits if the caller does not say.
+const WAIT_DEFAULT: Duration = Duration::from_secs(10);
+
+/// About how many bytes it takes to say who wrote one field, and when.
+const META_BYTES: usize = 160;
+
+/// How many commits one call makes at most: a million documents.
+const COMMITS_MAX: usize = 64;
+
+/// How long `--wait` may wait.
+const WAIT_MAX: Duration = Duration::from_secs(3600);
+
+impl Serve<ListDocuments> for Agent {
+    async fn serve(&self, _: &Caller, request: ListDocuments) -> Answer<List<Document>> {
+        documents(&self.node, request).await
+    }
+}
+
+async fn documents(node: &Node, request: ListDocuments) -> Answer<List<Document>> {
+    let Some(membership) = node.membership() else { return Ok(List::made(Vec::new())) };
+    if request.prefix.starts_with('@') {
+        return Err(bad_name(&replica::NameError::Reserved));
+    }
+    if let Some(at) = request.at {
+        let (now_ms, roster) = (node.now().wall_ms, membership.roster());
+        let at_ms = at.ms(now_ms);
+        let look = move |replica: &Replica| then(replica, &roster, &request.prefix, at_ms, now_ms);
+        return Ok(List::made(membership.replica.read(look).await.map_err(not_written)?));
+    }
+    let look = membership.replica.read(move |replica| look_at_all(replica, &request.prefix));
+    let look = look.await.map_err(not_written)?;
+    Ok(listed(look, membership.roster(), request.full))
+}
+
+/// The documents as they were at a time. Those of which nothing is known any more are left out.
+pub(super) fn then(
+    replica: &Replica,
+    roster: &Roster,
+    prefix: &str,
+    at_ms: u64,
+    now_ms: u64,
+) -> Vec<Document> {
+    let document = |(path, document): (&Path, &replica::Document)| {
+        let (fields, lost) = document.at_time(at_ms, now_ms, Trials::AsThen);
+        let lost: Vec<String> = lost.into_iter().map(Field::to_string).collect();
+        let fields = for_readers(path, &fields, roster);
+        let was_there = !fields.is_empty() || !lost.is_empty();
+        let (path, meta, faults) = (path.to_string(), None, Vec::new());
+        was_there.then_some(Document { path, fields, meta, faults, lost })
+    };
+    replica.kept_documents(prefix).filter_map(document).collect()
+}
+
+/// Whether a caller may read a document.
+pub(super) fn may_read(policy: &Policy, caller: &Caller, path: &Path) -> bool {
+    admit(policy, caller, GetDocument::VERB.on(Resource::Setting(path.as_str()))).is_ok()
+}
+
+/// The policy by what is decided at the moment of a write.
+pub(super) fn by_now(policy: Policy, views: &Views) -> Policy {
+    Policy { roster: views.roster.clone(), access: views.access.clone(), ..policy }
+}
+
+/// One look at the documents whose paths begin so.
+pub(super) fn look_at_all(replica: &Replica, prefix: &str) -> Vec<Says> {
+    let mut look = Vec::new();
+    replica.documents(prefix).for_each(|(_, document)| look.extend(says(document)));
+    look
+}
+
+/// The documents of one look; with `full` also who wrote what.
+pub(super) fn listed(look: Vec<Says>, roster: Arc<Roster>, full: bool) -> List<Document> {
+    let held_bytes = size_of_val(&*look) + look.iter().map(Says::names_bytes).sum::<usize>();
+    let mut look = look.into_iter().peekable();
+    let documents = std::iter::from_fn(move || {
+        let mut document = vec![look.next()?];
+        while let Some(more) = look.next_if(|more| more.change.path == document[0].change.path) {
+            document.push(more);
+        }
+        let roster = roster.clone();
+        let bytes = bytes_of(&document) + if full { meta_bytes(&document) } else { 0 };
+        Some(Due::new(bytes, move || {
+            let path = document[0].change.path.to_string();
+            let fields = fields_of(&document, &roster);
+            let meta = full.then(|| meta_of(&document, &roster));
+            let (faults, lost) = (fitting::faults(&path, &fields), Vec::new());
+            Document { faults, path, fields, meta, lost }
+        }))
+    });
+    List::new(held_bytes, documents)
+}
+
+impl Serve<GetDocument> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetDocument) -> Answer<Due<StampedDocument>> {
+        if request.reveal {
+            let path = Path::setting(&request.path).map_err(|e| bad_name(&e))?;
+            self.admit_revealing(caller, path.as_str())?;
+        }
+        document(&self.node, request).await
+    }
+}
+
+async fn document(node: &Node, request: GetDocument) -> Answer<Due<StampedDocument>> {
+    let path = Path::setting(&request.path).map_err(|e| bad_name(&e))?;
+    let membership = member(node)?;
+    let roster = membership.roster();
+    let look = membership.replica.read(move |replica| shown(replica, roster, path, request));
+    look.await.map_err(not_written)?
+}
+
+/// A document as it shows, or as it was right after an earlier change.
+pub(super) fn shown(
+    replica: &Replica,
+    roster: Arc<Roster>,
+    path: Path,
+    request: GetDocument,
+) -> Answer<Due<StampedDocument>> {
+    if let Some(stamp) = request.at {
+        return as_of(replica, &roster, &path, &request.path, stamp, request.reveal);
+    }
+    let document = replica.document(&path).filter(|document| document.exists());
+    let found = document.and_then(|document| {
+        let (stamp, in_force) =
+            (document.stamp()?.to_string(), settings::in_force(&path, document));
+        let mut wrong = fitting::dangling(replica, &path, document);
+        wrong.extend(
+            settings::by_own_schema(replica, &path, document).iter().map(ToString::to_string),
+        );
+        let also = (tried(document, &roster), wrong);
+        Some((stamp, document.tag(), says(document), in_force, also))
+    });
+    let (stamp, etag, look, in_force, (tried, dangling)) =
+        found.ok_or_else(|| no_document(&request.path))?;
+    let full = request.full;
+    let bytes = bytes_of(&look) + if full { meta_bytes(&look) } else { 0 };
+    let (mut opened, mut unopened) = (Fields::new(), BTreeMap::new());
+    if request.reveal {
+        opened = fields_of(&look, &roster);
+        opened.retain(|_, value| is_sealed(value));
+        unopened = secrets::reveal(replica, &roster, &path, &mut opened);
+    }
+    Ok(Due::new(bytes, move || {
+        let mut fields = fields_of(&look, &roster);
+        fields.extend(opened);
+        StampedDocument {
+            stamp,
+            etag,
+            meta: full.then(|| meta_of(&look, &roster)),
+            faults: [fitting::faults(path.as_str(), &fields), dangling].concat(),
+            in_force: in_force.map(|fields| for_readers(&path, &fields, &roster)),
+            tried,
+            unopened,
+            path: path.to_string(),
+            fields,
+        }
+    }))
+}
+
+/// A document as it was right after an earlier change. Who wrote what is told by its history.
+fn as_of(
+    replica: &Replica,
+    roster: &Roster,
+    at: &Path,
+    path: &str,
+    stamp: String,
+    reveal: bool,
+) -> Answer<Due<StampedDocument>> {
+    let document = replica.document(at);
+    let then = as_it_was(document, path, &stamp, Trials::AsThen)?;
+    let etag = document.map(replica::Document::tag).unwrap_or_default();
+    let mut fields = for_readers(at, &then, roster);
+    let unopened = match reveal {
+        true => secrets::reveal(replica, roster, at, &mut fields),
+        false => BTreeMap::new(),
+    };
+    let (path, faults) = (at.to_string(), fitting::faults(at.as_str(), &fields));
+    let (meta, in_force, tried) = (None, None, Vec::new());
+    let document =
+        StampedDocument { path, stamp, etag, fields, meta, faults, in_force, tried, unopened };
+    Ok(Due::made(document))
+}
+
+impl Serve<SetFields> for Agent {
+    async fn serve(&self, caller: &Caller, request: SetFields) -> Answer<WriteOutcome> {
+        set(&self.node, self.sign_in.rights().policy_for(caller), caller, request).await
+    }
+}
+
+async fn set(
+    node: &Node,
+    policy: Policy,
+    caller: &Caller,
+    request: SetFields,
+) -> Answer<WriteOutcome> {
+    let SetFields { path, set, unset, if_match, wait, timeout, try_for, secret } = request;
+    if set.is_empty() && unset.is_empty() {
+        return Err(ApiError::new(ErrorCode::BadRequest, "no field to set or to unset was given"));
+    }
+    let until_ms = try_for
+        .map(lasting)
+        .transpose()?
+        .map(|lasts| node.now().wall_ms + lasts.as_millis() as u64);
+    let mut edit = replica::Edit { if_tag: if_match, until_ms, ..replica::Edit::default() };
+    edit.set = named(set)?;
+    for name in unset {
+        let field = Field::named(&name).map_err(|e| bad_name(&e))?;
+        if edit.set.contains_key(&field) {
+            let message = format!("{field} is both to be set and to be taken away");
+            return Err(ApiError::new(ErrorCode::BadRequest, message));
+        }
+        edit.unset.insert(field);
+    }
+    let path = Path::setting(&path).map_err(|e| bad_name(&e))?;
+    let by = caller.clone();
+    let decide = move |replica: &Replica, views: &Views| {
+        let policy = by_now(policy, views);
+        let knows = |path: &Path| secrets::may_see(&policy, &by, path);
+        let manner = Manner { secret, knows: &knows, ..Manner::plain(&views.roster) };
+        fitting::fitted(replica, vec![(path, edit)], manner)
+    };
+    outcome_of_one(transact(node, caller, wait, timeout, decide).await?)
+}
+
+/// How long a trial lasts for which somebody asks.
+pub(super) fn lasting(span: Span) -> Answer<Duration> {
+    let lasts = span.duration();
+    if lasts.is_zero() || lasts > TRIAL_MAX {
+        let message = format!("a change is tried for a second to a day, not for {span}");
+        return Err(ApiError::new(ErrorCode::BadRequest, message));
+    }
+    Ok(lasts)
+}
+
+/// The changes of a document that hold for a while.
+fn tried(document: &replica::Document, roster: &Roster) -> Vec<Tried> {
+    let tried = |tried: replica::Tried| {
+        let (change, fields) = (tried.change, tried.fields);
+        let trial = change.trial.as_ref()?;
+        let before = trial.before.iter().filter(|(field, _)| fields.contains(field));
+        Some(Tried {
+            until: rfc3339(trial.until_ms),
+            before: for_readers(&change.path, before, roster),
+            fields: fields.into_iter().map(Field::to_string).collect(),
+            writer: roster.name_of(&change.dot.writer.node),
+            actor: change.actor.who.clone(),
+        })
+    };
+    document.trials().into_iter().filter_map(tried).collect()
+}
+
+/// The fields of a document, each by its canonical name.
+pub(super) fn named(fields: Fields) -> Answer<BTreeMap<Field, Value>> {
+    let mut named = BTreeMap::new();
+    for (name, value) in fields {
+        let field = Field::named(&name).map_err(|e| bad_name(&e))?;
+        if named.insert(field, value).is_some() {
+            // The two names differ as texts: one is written with a combining accent, one with the
+            // letter that has it.
+            let message = format!("the field {name:?} is set twice, in two ways of writing it");
+            return Err(ApiError::new(ErrorCode::BadRequest, message));
+        }
+    }
+    Ok(named)
+}
+
+impl Serve<RemoveDocument> for Agent {
+    async fn serve(&self, caller: &Caller, request: RemoveDocument) -> Answer<WriteOutcome> {
+        remove(&self.node, self.sign_in.rights().policy(), caller, request).await
+    }
+}
+
+async fn remove(
+    node: &Node,
+    policy: Policy,
+    caller: &Caller,
+    request: RemoveDocument,
+) -> Answer<WriteOutcome> {
+    let RemoveDocument { path, force, if_match, wait, timeout } = request;
+    let path = Path::setting(&path).map_err(|e| bad_name(&e))?;
+    let (named, by) = (path.clone(), caller.clone());
+    let decide = move |replica: &Replica, views: &Views| {
+        let removal = replica::Edit { remove: true, ..replica::Edit::default() };
+        let referring =
+            if force { fitting::all_referring(replica, &path) } else { BTreeSet::new() };
+        let policy = by_now(policy, views);
+        for path in &referring {
+            let right = RemoveDocument::VERB.on(Resource::Setting(path.as_str()));
+            admit(&policy, &by, right)?;
+        }
+        let also = referring.into_iter().map(|path| (path, removal.clone())).collect::<Vec<_>>();
+        let first = (path, replica::Edit { if_tag: if_match, ..removal });
+        let sees = |path: &Path| may_read(&policy, &by, path);
+        let manner = Manner { sees: &sees, ..Manner::plain(&views.roster) };
+        fitting::fitted(replica, [vec![first], also].concat(), manner)
+    };
+    let (written, wait) = transact(node, caller, wait, timeout, decide).await?;
+    let written = written.into_iter().filter(|written| written.path == named).collect();
+    outcome_of_one((written, wait))
+}
+
+impl Serve<Revert> for Agent {
+    async fn serve(&self, caller: &Caller, request: Revert) -> Answer<WriteOutcome> {
+        revert(&self.node, self.sign_in.rights().policy(), caller, request).await
+    }
+}
+
+async fn revert(
+    node: &Node,
+    policy: Policy,
+    caller: &Caller,
+    request: Revert,
+) -> Answer<WriteOutcome> {
+    let Revert { path, stamp, if_match, wait, timeout } = request;
+    let at = Path::setting(&path).map_err(|e| bad_name(&e))?;
+    let by = caller.clone();
+    let decide = move |replica: &Replica, views: &Views| {
+        let policy = by_now(policy, views);
+        let knows = |path: &Path| secrets::may_see(&policy, &by, path);
+        let edit = reverting(replica.document(&at), &path, &stamp)?;
+        let edits = vec![(at, replica::Edit { if_tag: if_match, ..edit })];
+        fitting::fitted(
+            replica,
+            edits,
+            Manner { returns: Returns::Whole, knows: &knows, ..Manner::plain(&views.roster) },
+        )
+    };
+    outcome_of_one(transact(node, caller, wait, timeout, decide).await?)
+}
+
+impl Serve<SettleConflict> for Agent {
+    async fn serve(&self, caller: &Caller, request: SettleConflict) -> Answer<WriteOutcome> {
+        settle(&self.node, self.sign_in.rights().policy(), caller, request).await
+    }
+}
+
+async fn settle(
+    node: &Node,
+    policy: Policy,
+    caller: &Caller,
+    request: SettleConflict,
+) -> Answer<WriteOutcome> {
+    let SettleConflict { path, field, take, value, wait, timeout } = request;
+    let at = Path::setting(&path).map_err(|e| bad_name(&e))?;
+    let field = Field::named(&field).map_err(|e| bad_name(&e))?;
+    let (me, by) = (node.id(), caller.clone());
+    let decide = move |replica: &Replica, views: &Views| {
+        let policy = by_now(policy, views);
+        let knows = |path: &Path| secrets::may_see(&policy, &by, path);
+        let conflicts = replica.document(&at).map(replica::Document::conflicts).unwrap_or_default();
+        let conflict = conflicts.into_iter().find(|conflict| conflict.field == field);
+        let conflict = conflict.ok_or_else(|| {
+            ApiError::new(ErrorCode::NotFound, format!("{field} of {path} is in no conflict"))
+                .hint("`peerage settings conflicts` shows those that are open")
+        })?;
+        let value = match (take, value) {
+            (Some(take), None) => taken(&conflict, &take, me)?,
+            (None, Some(value)) => Some(value),
+            _ => {
+                let message = "either `take` or `value` says what the field is to hold";
+                return Err(ApiError::new(ErrorCode::BadRequest, message));
+            }
+        };
+        let mut edit = replica::Edit::default();
+        match value {
+            Some(value) => drop(edit.set.insert(field, value)),
+            None => drop(edit.unset.insert(field)),
+        }
+        let manner =
+            Manner { returns: Returns::OneField, knows: &knows, ..Manner::plain(&views.roster) };
+        fitting::fitted(replica, vec![(at, edit)], manner)
+    };
+    outcome_of_one(transact(node, caller, wait, timeout, decide).await?)
+}
+
+/// The value of the edit that is meant; none where that edit took the field away.
+fn taken(conflict: &replica::Conflict, take: &str, me: NodeId) -> Answer<Option<Value>> {
+    let sides = || std::iter::once(&conflict.winner).chain(&conflict.losers);
+    let is_meant = |side: &&replica::Side| match take {
+        "mine" => side.change.dot.writer.node == me,
+        "theirs" => side.change.dot.writer.node != me,
+        stamp => side.change.stamp().to_string() == stamp,
+    };
+    let mut meant = sides().filter(is_meant);
+    match (meant.next(), meant.next()) {
+        (Some(side), None) => Ok(side.value.clone()),
+        (first, _) => {
+            let message = match (take, first) {
+                ("mine", None) => "no edit of the conflict was written on this node".to_owned(),
+                ("theirs", None) => {
+                    "all edits of the conflict were written on this node".to_owned()
+                }
+                (_, None) => format!("the conflict has no edit with the stamp {take:?}"),
+                (_, Some(_)) => "more than one edit of the conflict is meant by that".to_owned(),
+            };
+            let stamps: Vec<_> = sides().map(|side| side.change.stamp().to_string()).collect();
+            Err(ApiError::new(ErrorCode::Refused, message)
+                .hint(format!("give the value, or the stamp of one: {}", stamps.join(", "))))
+        }
+    }
+}
+
+/// The edit that makes a document what it was after an earlier change.
+fn reverting(
+    document: Option<&replica::Document>,
+    path: &str,
+    stamp: &str,
+) -> Answer<replica::Edit> {
+    let then = as_it_was(document, path, stamp, Trials::Over)?;
+    let now = document.into_iter().flat_map(replica::Document::fields).map(|(field, _, _)| field);
+    let unset = now.filter(|field| !then.contains_key(*field)).cloned().collect();
+    Ok(replica::Edit { set: then, unset, ..replica::Edit::default() })
+}
+
+/// The fields that a document had right after an earlier change.
+fn as_it_was(
+    document: Option<&replica::Document>,
+    path: &str,
+    stamp: &str,
+    trials: Trials,
+) -> Answer<BTreeMap<Field, Value>> {
+    let document = document.ok_or_else(|| no_document(path))?;
+    let then = document.as_of(stamp, trials).ok_or_else(|| {
+        let message = format!("{path} has no change {stamp:?} that is still kept");
+        ApiError::new(ErrorCode::NotFound, message)
+            .hint(format!("`peerage settings history {path}` shows the stamps"))
+    })?;
+    if let Some(field) = document.forgotten_as_of(stamp) {
+        let message = format!(
+            "how {field} of {path} stood then is not kept any more, so it cannot be as it was: \
+             history yields to room, and to `peerage settings compact`"
+        );
+        return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
+            "`peerage settings history {path}` shows what is kept; set the fields that you want"
+        )));
+    }
+    Ok(then)
+}
+
+/// Writes the edits that `decide` returns as one commit, and waits for the other nodes as far as
+/// the caller asked.
+pub(super) async fn transact(
+    node: &Node,
+    caller: &Caller,
+    wait: Wait,
+    timeout: Option<Span>,
+    decide: impl FnOnce(&Replica, &Views) -> Answer<Edits> + Send + 'static,
+) -> Answer<(Vec<Written>, WaitOutcome)> {
+    let membership = member(node)?;
+    let of = u32::try_from(membership.roster().count()).unwrap_or(u32::MAX);
+    if wait.needed(of) > of.max(1) {
+        let message = format!("there are {of} nodes: a write cannot be on {wait} of them");
+        return Err(ApiError::new(ErrorCode::BadRequest, message));
+    }
+    let actor = caller.actor();
+    let deadline = timeout.map_or(WAIT_DEFAULT, Span::duration).min(WAIT_MAX);
+    let deadline = Instant::now() + deadline;
+    let asked = wait != Wait::Local;
+    let decide = move |replica: &Replica, views: &Views| Ok(((), decide(replica, views)?));
+    let transacted = membership.replica.transact(actor, asked, decide).await;
+    let ((), Acknowledged { mut written, receipts }) = transacted.map_err(not_transacted)?;
+    written.retain(|written| !is_epoch(&written.path));
+    let reached = match &receipts {
+        // A write that changes nothing is on all nodes already.
+        Some(receipts) if receipts.is_empty() => everywhere(&membership.roster(), wait),
+        Some(receipts) => reached(&membership.members, node, wait, deadline, receipts).await,
+        None => here_alone(&membership.roster(), wait),
+    };
+    Ok((written, reached))
+}
+
+/// Writes commit after commit, as long as `next` gives something to write. Answers with their number and
+/// with where the last one is; `None` where there was nothing to write.
+pub(super) async fn transact_all<D>(
+    node: &Node,
+    caller: &Caller,
+    wait: Wait,
+    timeout: Option<Span>,
+    next: impl Fn() -> D,
+) -> Answer<Option<(usize, WaitOutcome)>>
+where
+    D: FnOnce(&Replica, &Views) -> Answer<Edits> + Send + 'static,
+{
+    let mut done = None;
+    for commits in 1..=COMMITS_MAX {
+        let (written, reached) = transact(node, caller, wait, timeout, next()).await?;
+        if written.iter().all(|written| written.change.is_none()) {
+            break;
+        }
+        done = Some((commits, reached));
+    }
+    Ok(done)
+}
+
+pub(super) fn outcome_of_one(
+    (mut written, wait): (Vec<Written>, WaitOutcome),
+) -> Answer<WriteOutcome> {
+    let written = written.pop();
+    let written =
+        written.ok_or_else(|| ApiError::new(ErrorCode::Internal, "nothing was written"))?;
+    Ok(WriteOutcome {
+        path: written.path.to_string(),
+        stamp: written.stamp.map(|stamp| stamp.to_string()).unwrap_or_default(),
+        etag: written.tag,
+        changed: written.change.is_some(),
+        wait,
+    })
+}
+
+fn everywhere(roster: &Roster, wait: Wait) -> WaitOutcome {
+    let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
+    WaitOutcome {
+        wanted: wait,
+        reached: of,
+        of,
+        met: true,
+        missing: Vec::new(),
+        reasons: Vec::new(),
+    }
+}
+
+/// What is known of a write for which no receipts were asked.
+pub(super) fn here_alone(roster: &Roster, wait: Wait) -> WaitOutcome {
+    let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
+    let met = wait.needed(of) <= 1;
+    WaitOutcome { wanted: wait, reached: 1, of, met, missing: Vec::new(), reasons: Vec::new() }
+}
+
+/// Waits until a write is on as many nodes as asked for, or until the deadline.
+async fn reached(
+    members: &Members,
+    node: &Node,
+    wait: Wait,
+    deadline: Instant,
+    receipts: &peerage_node::replica::receipts::Expected,
+) -> WaitOutcome {
+    let (me, roster) = (members.me, members.roster());
+    let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
+    let count = |nodes: &BTreeSet<_>| {
+        let members = nodes.iter().filter(|id| roster.is_current(id) && **id != me);
+        1 + u32::try_from(members.count()).unwrap_or(u32::MAX - 1)
+    };
+    let needed = wait.needed(of);
+    let nodes = receipts.until(deadline, |nodes| count(nodes) >= needed).await;
+    let reached = count(&nodes);
+    let absent = roster.current().filter(|m| m.id != me && !nodes.contains(&m.id));
+    let absent: Vec<_> = absent.collect();
+    let lag = if reached < needed { lag(node) } else { Vec::new() };
+    let reason = |member: &&Member| {
+        if let Some(why) = node.mesh().peer(member.id).as_ref().and_then(stalled) {
+            return Some(format!("{} is {why}", member.name));
+        }
+        let why = lag.iter().find(|one| one.name == member.name)?.message.as_ref()?;
+        Some(format!("{} says: {why}", member.name))
+    };
+    WaitOutcome {
+        wanted: wait,
+        reached,
+        of,
+        met: reached >= needed,
+        reasons: absent.iter().filter_map(reason).collect(),
+        missing: absent.iter().map(|member| member.name.clone()).collect(),
+    }
+}
+
+impl Serve<GetHistory> for Agent {
+    async fn serve(&self, _: &Caller, request: GetHistory) -> Answer<List<HistoryEntry>> {
+        history(&self.node, request).await
+    }
+}
+
+async fn history(node: &Node, request: GetHistory) -> Answer<List<HistoryEntry>> {
+    let path = Path::setting(&request.path).map_err(|e| bad_name(&e))?;
+    let membership = member(node)?;
+    let roster = membership.roster();
+    let look =
+        membership.replica.read(move |replica| written(replica, roster, &path, &request.path));
+    look.await.map_err(not_written)?
+}
+
+/// What was written to a document, the newest first.
+pub(super) fn written(
+    replica: &Replica,
+    roster: Arc<Roster>,
+    path: &Path,
+    named: &str,
+) -> Answer<List<HistoryEntry>> {
+    let document = replica.document(path).ok_or_else(|| no_document(named))?;
+    let shows = |change: &SignedChange, current| current && !document.is_over(change);
+    let history = document.history();
+    let mut look: Vec<_> =
+        history.map(|(change, current)| (change.clone(), shows(change, current))).collect();
+    look.reverse();
+    let entry = move |(change, current): (SignedChange, bool)| {
+        let roster = roster.clone();
+        Due::new(change.size_bytes(), move || {
+            let WrittenChange { set, unset, removed } = written_change(&change, &roster);
+            HistoryEntry {
+                stamp: change.stamp().to_string(),
+                at: rfc3339(change.at.wall_ms()),
+                writer: roster.name_of(&change.dot.writer.node),
+                actor: change.actor.who.clone(),
+                set,
+                unset,
+                left_out: change.left_out().map(Field::to_string).collect(),
+                removed,
+                current,
+                tried_until: change.trial.as_ref().map(|trial| rfc3339(trial.until_ms)),
+                new: change.based_on.is_empty(),
+            }
+        })
+    };
+    Ok(List::new(size_of_val(&*look), look.into_iter().map(entry)))
+}
+
+/// A conflict in one look: its field, and the changes on its sides, the winner first.
+type Contested = (Field, Vec<SignedChange>);
+
+impl Serve<ListConflicts> for Agent {
+    async fn serve(&self, _: &Caller, _: ListConflicts) -> Answer<List<Conflict>> {
+        conflicts(&self.node).await
+    }
+}
+
+async fn conflicts(node: &Node) -> Answer<List<Conflict>> {
+    let Some(membership) = node.membership() else { return Ok(List::made(Vec::new())) };
+    let roster = membership.roster();
+    let look = membership.replica.read(move |replica| {
+        let contested = |conflict: replica::Conflict| {
+            let sides = std::iter::once(conflict.winner).chain(conflict.losers);
+            (conflict.field, sides.map(|side| side.change).collect())
+        };
+        let mut look: Vec<Contested> = Vec::new();
+        replica.conflicts().for_each(|(_, list)| look.extend(list.into_iter().map(contested)));
+        look
+    });
+    let look = look.await.map_err(not_written)?;
+    let sides: usize = look.iter().map(|(_, sides)| size_of_val(&**sides)).sum();
+    let conflict = move |(field, sides): Contested| {
+        let roster = roster.clone();
+        let bytes = sides.iter().map(|change| 2 * change.size_bytes()).sum();
+        Due::new(bytes, move || Conflict {
+            path: sides[0].path.to_string(),
+            winner: edit(&sides[0], &field, &roster),
+            losers: sides[1..]
+                .iter()
+                .map(|change| LosingEdit {
+                    edit: edit(change, &field, &roster),
+                    change: written_change(change, &roster),
+                })
+                .collect(),
+            field: field.to_string(),
+        })
+    };
+    Ok(List::new(size_of_val(&*look) + sides, look.into_iter().map(conflict)))
+}
+
+/// What a change says of a field; no value where the change takes the field away.
+fn edit(change: &SignedChange, field: &Field, roster: &Roster) -> Edit {
+    Edit {
+        stamp: change.stamp().to_string(),
+        value: change.set.get(field).map(|v| settings::for_readers(&change.path, field, v, roster)),
+        writer: roster.name_of(&change.dot.writer.node),
+        actor: change.actor.who.clone(),
+        at: rfc3339(change.at.wall_ms()),
+    }
+}
+
+/// What a change wrote, in the terms of the api.
+pub(super) fn written_change(change: &SignedChange, roster: &Roster) -> WrittenChange {
+    WrittenChange {
+        set: for_readers(&change.path, &change.set, roster),
+        unset: change.unset.iter().map(Field::to_string).collect(),
+        removed: change.remove,
+    }
+}
+
+/// The part of a document that one change says. The change is shared, so that a look at many
+/// documents takes little memory.
+pub(super) struct Says {
+    change: SignedChange,
+    /// Whether the change is a trial that is over, so that it says what was there before.
+    is_over: bool,
+    /// The fields that the change says, in their order; `None` where it says all that it sets.
+    only: Option<Box<[Field]>>,
+}
+
+impl Says {
+    /// The fields that the change says, with their values.
+    fn fields(&self) -> impl Iterator<Item = (&Field, &Value)> {
+        let says =
+            |field: &Field| self.only.as_ref().is_none_or(|only| only.binary_search(field).is_ok());
+        let all = match self.change.trial.as_ref().filter(|_| self.is_over) {
+            Some(trial) => &trial.before,
+            None => &self.change.set,
+        };
+        all.iter().filter(move |(field, _)| says(field))
+    }
+
+    /// How many bytes the names of the fields take.
+    fn names_bytes(&self) -> usize {
+        let only = self.only.as_deref().unwrap_or_default();
+        only.iter().map(|field| size_of::<Field>() + field.as_str().len()).sum()
+    }
+}
+
+/// The changes that say a document, in one look. A list of documents holds those of each document,
+/// one after the other.
+pub(super) fn says(document: &replica::Document) -> Vec<Says> {
+    let mut by_change: BTreeMap<Dot, (SignedChange, Vec<Field>)> = BTreeMap::new();
+    for (field, _, change) in document.fields() {
+        let says = by_change.entry(change.dot).or_insert_with(|| (change.clone(), Vec::new()));
+        says.1.push(field.clone());
+    }
+    let says = |(change, fields): (SignedChange, Vec<Field>)| {
+        let is_over = document.is_over(&change);
+        let says_all = !is_over && fields.len() == change.set.len();
+        Says { only: (!says_all).then(|| fields.into()), is_over, change }
+    };
+    by_change.into_values().map(says).collect()
+}
+
+/// About how many bytes these fields take as JSON.
+pub(super) fn bytes_of(look: &[Says]) -> usize {
+    let bytes = |(says, field): (&Says, &Field)| {
+        field.as_str().len() + says.change.weight(field).max(INLINE_BYTES_MAX)
+    };
+    let all = look.iter().flat_map(|says| says.fields().map(move |(field, _)| (says, field)));
+    all.map(bytes).sum()
+}
+
+/// About how many bytes it takes to say who wrote each field.
+fn meta_bytes(look: &[Says]) -> usize {
+    look.iter().map(|says| says.fields().count() * META_BYTES).sum()
+}
+
+/// The fields that a document shows, in the terms of the api.
+pub(super) fn fields_of(look: &[Says], roster: &Roster) -> Fields {
+    look.iter().flat_map(|says| for_readers(&says.change.path, says.fields(), roster)).collect()
+}
+
+/// Fields of a document in the terms of the api.
+fn for_readers<'f>(
+    path: &Path,
+    fields: impl IntoIterator<Item = (&'f Field, &'f Value)>,
+    roster: &Roster,
+) -> Fields {
+    let fields = fields.into_iter();
+    fields
+        .map(|(field, value)| {
+            (field.to_string(), settings::for_readers(path, field, value, roster))
+        })
+        .collect()
+}
+
+fn meta_of(look: &[Says], roster: &Roster) -> BTreeMap<String, FieldMeta> {
+    let meta = |change: &SignedChange| FieldMeta {
+        stamp: change.stamp().to_string(),
+        writer: roster.name_of(&change.dot.writer.node),
+        actor: change.actor.who.clone(),
+    };
+    let all = look.iter().flat_map(|says| says.fields().map(|(field, _)| (field, &says.change)));
+    all.map(|(field, change)| (field.to_string(), meta(change))).collect()
+}
+
+pub(super) fn no_document(path: &str) -> ApiError {
+    ApiError::new(ErrorCode::NotFound, format!("there is no document {path}"))
+        .hint("`peerage settings list` shows what there is")
+}

@@ -1,0 +1,53 @@
+//! Changes of settings that hold for a while: somebody confirms them, or they are over.
+
+use std::collections::BTreeSet;
+
+use peerage_api::settings::{Fields, WriteOutcome, WrittenChange};
+use peerage_api::trial::ConfirmTrial;
+use peerage_api::{ApiError, ErrorCode};
+use peerage_crdt::{self as replica, Field, Path, Replica, SignedChange};
+use peerage_model::access::Caller;
+use peerage_node::node::Node;
+use peerage_node::replica::Views;
+
+use super::failure::bad_name;
+use super::settings::{outcome_of_one, transact};
+use super::{Agent, Answer, Serve};
+
+impl Serve<ConfirmTrial> for Agent {
+    async fn serve(&self, caller: &Caller, request: ConfirmTrial) -> Answer<WriteOutcome> {
+        confirm(&self.node, caller, request).await
+    }
+}
+
+async fn confirm(node: &Node, caller: &Caller, request: ConfirmTrial) -> Answer<WriteOutcome> {
+    let ConfirmTrial { path: named, if_match, wait, timeout } = request;
+    let path = Path::setting(&named).map_err(|e| bad_name(&e))?;
+    let decide = move |replica: &Replica, _: &Views| {
+        let fields = replica.document(&path).map(replica::Document::confirming).unwrap_or_default();
+        if fields.is_empty() {
+            let message = format!("nothing is tried in {named} now");
+            return Err(ApiError::new(ErrorCode::NotFound, message)
+                .hint(format!("`peerage settings history {named}` shows trials that are over")));
+        }
+        // What it holds was checked when it was tried.
+        let mut edit = replica::Edit { if_tag: if_match, ..replica::Edit::default() };
+        for (field, value) in fields {
+            match value {
+                Some(value) => drop(edit.set.insert(field, value)),
+                None => drop(edit.unset.insert(field)),
+            }
+        }
+        Ok(vec![(path, edit)])
+    };
+    outcome_of_one(transact(node, caller, wait, timeout, decide).await?)
+}
+
+/// What a trial made of its fields, as they are now: it may be over, or somebody has written since.
+pub(super) fn made_by_trial(change: &SignedChange, now: Option<&Fields>) -> WrittenChange {
+    let touched: BTreeSet<String> = change.touched().map(Field::to_string).collect();
+    let now = now.into_iter().flatten().filter(|(field, _)| touched.contains(*field));
+    let set: Fields = now.map(|(field, value)| (field.clone(), value.clone())).collect();
+    let unset = touched.into_iter().filter(|field| !set.contains_key(field)).collect();
+    WrittenChange { set, unset, removed: false }
+}

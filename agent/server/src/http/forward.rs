@@ -1,0 +1,217 @@
+//! Calls through other nodes, as HTTP over the mesh: handed on from here, and answered here.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Extension, Path, Request, State};
+use axum::http::header::{
+    ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, ETAG, HOST, HeaderName, HeaderValue, IF_MATCH,
+};
+use axum::http::{HeaderMap, Uri};
+use axum::response::Response;
+use axum::routing::any;
+use futures_util::StreamExt as _;
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::service::{Service as _, service_fn};
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use peerage_api::events::HEARTBEAT;
+use peerage_api::{ApiError, ErrorCode, ROOT};
+use peerage_services::access::{Asking, SignIn};
+use peerage_types::id::NodeId;
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+
+use super::connections::{STALL_MAX, http1, until};
+use super::file::FILE;
+use super::json::refused;
+use super::patient::Patient;
+use super::peer::{Peer, agent_uid};
+use super::places::{Holder, Place, Places, Size};
+use super::request::signed_in;
+use crate::api::{Agent, Calls, OtherNode, Target};
+
+/// How many calls through other nodes are under way here at once.
+const CALLS_MAX: usize = 256;
+
+/// How many calls are forwarded to one node at once. It takes 96 sessions of a peer, and a quarter of
+/// these stays free for what the two nodes have to tell each other.
+const FORWARDED: Size = Size { own: 12, rest: 48 };
+
+/// The headers that go with a request to another node. Others say who the caller is, which the node
+/// itself has found out.
+const HANDED_ON: [HeaderName; 5] =
+    [ACCEPT, CONTENT_TYPE, CONTENT_LENGTH, IF_MATCH, HeaderName::from_static("last-event-id")];
+
+/// The headers of an answer that are passed on. Others are about the connection, or would speak to a
+/// browser in this node's name.
+const HANDED_BACK: [HeaderName; 3] = [CONTENT_TYPE, CONTENT_LENGTH, ETAG];
+
+/// The kinds of answers that the api has. A page would run in this node's name.
+const KINDS: [&str; 3] = ["application/json", "text/event-stream", FILE];
+
+/// The header that names the node which gave an answer.
+const ANSWERED_BY: HeaderName = HeaderName::from_static("x-peerage-node");
+
+/// The routes below `nodes/NAME/`: those of this router, answered by that node.
+pub(super) fn through_nodes(agent: Agent, router: &Router) -> Router {
+    let front = Front { agent, router: router.clone(), places: Arc::default() };
+    Router::new().route(&format!("{ROOT}nodes/{{node}}/{{*rest}}"), any(forward)).with_state(front)
+}
+
+#[derive(Clone)]
+struct Front {
+    agent: Agent,
+    /// Answers where this node itself is named.
+    router: Router,
+    /// The places for calls that are forwarded, for each node.
+    places: Arc<Mutex<HashMap<NodeId, Places>>>,
+}
+
+impl Front {
+    /// A place among the calls to a node, which is kept until the answer has been read.
+    fn place(&self, node: &OtherNode, holder: Holder) -> Result<Place, ApiError> {
+        let mut all = self.places.lock().unwrap_or_else(PoisonError::into_inner);
+        let places = all.entry(node.id).or_insert_with(|| Places::new(FORWARDED, agent_uid()));
+        places.take(holder, 1).map_err(|_| {
+            let message = format!("this node forwards as many calls to {} as it may", node.name);
+            ApiError::new(ErrorCode::Busy, message)
+                .hint(format!("end some of them, try again, or ask {} directly", node.name))
+        })
+    }
+}
+
+async fn forward(
+    State(front): State<Front>,
+    Extension(asking): Extension<Asking>,
+    Path((node, _)): Path<(String, String)>,
+    request: Request,
+) -> Response {
+    let answered = async {
+        let caller = signed_in(&asking)?;
+        let path = beyond(request.uri())?;
+        let node = match front.agent.named(&node)? {
+            Target::Here => return Ok(here(front.router, asking.clone(), request, path).await),
+            Target::There(node) => node,
+        };
+        let holder = request.extensions().get::<Holder>().copied();
+        let holder = holder.ok_or_else(|| {
+            ApiError::new(ErrorCode::Internal, "a connection came without its caller")
+        })?;
+        let (place, name) = (front.place(&node, holder)?, node.name.clone());
+        let there = front.agent.call(&caller, node).await?;
+        let answer = there.ask(handed_on(request, path)).await?;
+        let sign_in = front.agent.sign_in().clone();
+        Ok(handed_back(answer, &name, place, signed_out(asking.clone(), sign_in)))
+    };
+    answered.await.unwrap_or_else(|error: ApiError| refused(&error))
+}
+
+/// The path that the other node is asked for, with the query: what stands behind the node's name.
+fn beyond(uri: &Uri) -> Result<Uri, ApiError> {
+    let path = uri.path_and_query().map_or("", |path| path.as_str());
+    let rest = path.strip_prefix(ROOT).and_then(|rest| rest.strip_prefix("nodes/"));
+    let rest = rest.and_then(|rest| Some(rest.split_once('/')?.1)).unwrap_or_default();
+    format!("{ROOT}{rest}").parse().map_err(|_| {
+        ApiError::new(ErrorCode::BadRequest, format!("{path} names nothing to ask a node for"))
+    })
+}
+
+/// Answers here. Of what goes with the request only the caller is kept: the parts of the path belong to
+/// the route that it came by.
+async fn here(router: Router, asking: Asking, mut request: Request, path: Uri) -> Response {
+    let holder = request.extensions_mut().remove::<Holder>();
+    request.extensions_mut().clear();
+    request.extensions_mut().insert(asking);
+    if let Some(holder) = holder {
+        request.extensions_mut().insert(holder);
+    }
+    *request.uri_mut() = path;
+    let Ok(response) = TowerToHyperService::new(router).call(request).await;
+    response
+}
+
+/// The request as it goes to another node.
+fn handed_on(request: Request, path: Uri) -> hyper::Request<Body> {
+    let (parts, body) = request.into_parts();
+    let mut outgoing = hyper::Request::new(body);
+    *outgoing.method_mut() = parts.method;
+    *outgoing.uri_mut() = path;
+    *outgoing.headers_mut() = only(&HANDED_ON, &parts.headers);
+    outgoing.headers_mut().insert(HOST, HeaderValue::from_static("localhost"));
+    outgoing
+}
+
+/// The answer of another node, piece by piece. It ends when `signed_out` does.
+fn handed_back(
+    answer: hyper::Response<Incoming>,
+    node: &str,
+    place: Place,
+    signed_out: impl Future<Output = ()> + Send + 'static,
+) -> Response {
+    let (parts, body) = answer.into_parts();
+    let pieces = body.into_data_stream().take_until(signed_out).map(move |piece| {
+        let _ = &place;
+        piece
+    });
+    let mut response = Response::new(Body::from_stream(pieces));
+    *response.status_mut() = parts.status;
+    *response.headers_mut() = only(&HANDED_BACK, &parts.headers);
+    let kind = response.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
+    if !kind.is_some_and(|kind| KINDS.contains(&kind.split(';').next().unwrap_or_default())) {
+        response.headers_mut().remove(CONTENT_TYPE);
+    }
+    if let Ok(name) = HeaderValue::try_from(node) {
+        response.headers_mut().insert(ANSWERED_BY, name);
+    }
+    response
+}
+
+/// Returns once the caller is signed in no more. The other node cannot know it.
+async fn signed_out(asking: Asking, sign_in: SignIn) {
+    while asking.still_holds(&sign_in) {
+        sleep(HEARTBEAT).await;
+    }
+}
+
+fn only(names: &[HeaderName], headers: &HeaderMap) -> HeaderMap {
+    let has = |name: &HeaderName| Some((name.clone(), headers.get(name)?.clone()));
+    names.iter().filter_map(has).collect()
+}
+
+/// Serves the router to callers for whom other members ask, until `shutdown`.
+pub async fn serve_calls(mut calls: Calls, router: Router, shutdown: CancellationToken) {
+    let room = Arc::new(Semaphore::new(CALLS_MAX));
+    loop {
+        let arrived = tokio::select! {
+            () = shutdown.cancelled() => return,
+            arrived = calls.next() => arrived,
+        };
+        let Some(arrived) = arrived else { return };
+        let Ok(place) = room.clone().try_acquire_owned() else {
+            arrived.turn_away();
+            continue;
+        };
+        let (router, shutdown) = (router.clone(), shutdown.clone());
+        tokio::spawn(async move {
+            let Some(taken) = arrived.take().await else { return };
+            let peer = Peer::known(Holder::Member(taken.by), taken.caller);
+            let router = TowerToHyperService::new(router);
+            let with_caller = service_fn(move |mut request: hyper::Request<Incoming>| {
+                request.extensions_mut().insert(peer.clone());
+                router.call(request)
+            });
+            let stream = TokioIo::new(Patient::new(taken.stream, STALL_MAX));
+            let connection = http1().keep_alive(false).serve_connection(stream, with_caller);
+            if let Err(error) = until(shutdown.cancelled(), connection).await {
+                debug!(%error, "a call through another node broke off");
+            }
+            drop(place);
+        });
+    }
+}

@@ -1,0 +1,124 @@
+//! Finds out who asks, before a request is read: by the connection, by a token, or by the ticket of a
+//! session.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::HeaderMap;
+use axum::http::header::{
+    ACCEPT, AUTHORIZATION, CACHE_CONTROL, COOKIE, HeaderValue, SET_COOKIE, USER_AGENT,
+};
+use axum::middleware::Next;
+use axum::response::Response;
+use peerage_model::access::COOKIE_NAME;
+use peerage_services::access::{Asking, NotSignedIn, SignIn, SignedIn, Stranger, Visitor};
+
+use super::peer::{Door, Peer};
+
+/// The header by which an open page says that it asks by itself.
+const REFRESH: &str = "x-refresh";
+
+/// Puts [`Asking`] and the [`Holder`](super::places::Holder) to each request, and the renewed ticket to
+/// its answer.
+pub(super) async fn identify(
+    State(sign_in): State<SignIn>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let Some(peer) = request.extensions_mut().remove::<Peer>() else {
+        // A request without a peer is refused where it is read.
+        return next.run(request).await;
+    };
+    let (asking, holder, renewed) = match peer.door {
+        Door::Known(caller) => (Asking::known(caller), peer.holder, None),
+        Door::Web(address) => {
+            let (asking, renewed) = recognised(&sign_in, address, request.headers());
+            (asking, peer.holder, renewed)
+        }
+    };
+    request.extensions_mut().insert(asking);
+    request.extensions_mut().insert(holder);
+    let mut response = next.run(request).await;
+    // An answer that says how long it may be kept could be kept with the ticket of one, for all.
+    let has = |name| response.headers().contains_key(name);
+    if let Some(renewed) = renewed.filter(|_| !has(SET_COOKIE) && !has(CACHE_CONTROL)) {
+        response.headers_mut().append(SET_COOKIE, cookie(&renewed));
+    }
+    response
+}
+
+fn recognised(
+    sign_in: &SignIn,
+    address: IpAddr,
+    headers: &HeaderMap,
+) -> (Asking, Option<SignedIn>) {
+    let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+    let from = Visitor { address, browser: text(USER_AGENT).map(str::to_owned) };
+    let refused = |why: NotSignedIn| Err(Stranger::Refused(why));
+    // A program that shows a token means it, whatever else it sends.
+    if let Some(token) = text(AUTHORIZATION).and_then(bearer) {
+        let who = sign_in.by_token(token).map(Arc::new).or_else(refused);
+        return (Asking { who, from: Some(from), ticket: None }, None);
+    }
+    let Some(ticket) = ticket(headers) else {
+        return (Asking { who: Err(Stranger::Silent), from: Some(from), ticket: None }, None);
+    };
+    // An open page that follows events, or asks for itself anew, is no person who does something.
+    let follows = text(ACCEPT).is_some_and(|accept| accept.contains("text/event-stream"));
+    let is_active = !follows && !headers.contains_key(REFRESH);
+    match sign_in.by_ticket(ticket, &from, is_active) {
+        Ok(recognised) => {
+            let who = Ok(Arc::new(recognised.caller));
+            (Asking { who, from: Some(from), ticket: Some(ticket.into()) }, recognised.renewed)
+        }
+        Err(error) => {
+            let who = refused(NotSignedIn::Ticket(error));
+            (Asking { who, from: Some(from), ticket: None }, None)
+        }
+    }
+}
+
+fn bearer(authorization: &str) -> Option<&str> {
+    let (scheme, token) = authorization.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
+
+fn ticket(headers: &HeaderMap) -> Option<&str> {
+    cookie_value(headers, COOKIE_NAME)
+}
+
+/// What a browser has kept under this name.
+pub fn cookie_value<'h>(headers: &'h HeaderMap, wanted: &str) -> Option<&'h str> {
+    let cookies = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
+    let mut pairs =
+        cookies.flat_map(|line| line.split(';')).filter_map(|pair| pair.split_once('='));
+    pairs.find(|(name, _)| name.trim() == wanted).map(|(_, value)| value.trim())
+}
+
+/// The header that hands a browser its ticket.
+pub fn cookie(signed_in: &SignedIn) -> HeaderValue {
+    let attributes = "Path=/; Secure; HttpOnly; SameSite=Lax";
+    let text = format!("{COOKIE_NAME}={}; {attributes}", signed_in.ticket);
+    HeaderValue::try_from(text).expect("a ticket is base64")
+}
+
+/// The header that takes the ticket away from a browser.
+pub fn no_cookie() -> HeaderValue {
+    let text = format!("{COOKIE_NAME}=; Path=/; Secure; HttpOnly; SameSite=Lax; Max-Age=0");
+    HeaderValue::try_from(text).expect("it is ASCII")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ticket_is_found_among_other_cookies() {
+        let mut headers = HeaderMap::new();
+        headers.append(COOKIE, HeaderValue::from_static("a=1; __Host-peerage=abc; b=2"));
+        assert_eq!(ticket(&headers), Some("abc"));
+        assert_eq!(bearer("bearer peerage_x"), Some("peerage_x"));
+        assert_eq!(bearer("Basic x"), None);
+    }
+}

@@ -1,0 +1,32 @@
+//! Answers in JSON, and the one form of every failure.
+
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use peerage_api::ApiError;
+use serde::Serialize;
+
+/// A value as JSON.
+pub(super) fn json(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    write_json(&mut bytes, value);
+    bytes
+}
+
+pub(super) fn write_json(bytes: &mut Vec<u8>, value: &impl Serialize) {
+    serde_json::to_writer(bytes, value).expect("outputs are maps with text keys");
+}
+
+/// The response with this body, which is JSON.
+pub(super) fn in_json(status: StatusCode, body: Body) -> Response {
+    (status, [(CONTENT_TYPE, "application/json")], body).into_response()
+}
+
+/// The response that tells why there is no answer.
+pub fn refused(error: &ApiError) -> Response {
+    let mut bytes = json(error);
+    bytes.push(b'\n');
+    let status = StatusCode::from_u16(error.code.http_status());
+    in_json(status.expect("the api names only real statuses"), Body::from(bytes))
+}

@@ -1,0 +1,160 @@
+//! Who is at the other end of a connection, as far as its listener knows it.
+//!
+//! On the socket the kernel names the process, its user and its first group at the time it connected;
+//! its further groups are those that the process has, as the kernel would judge a file. Over HTTPS only
+//! the address is known, and each request has to show who asks.
+
+use std::fs::read_to_string;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use axum::http::HeaderMap;
+use peerage_model::access::{Caller, Process};
+use peerage_services::access::HostUser;
+use tokio::net::UnixStream;
+
+use super::places::Holder;
+
+/// Who made a connection, or sent a request.
+#[derive(Debug, Clone)]
+pub(super) struct Peer {
+    /// From whose share of all bounds it takes.
+    pub(super) holder: Holder,
+    /// What the listener knows of the caller.
+    pub(super) door: Door,
+}
+
+/// What a listener knows of a caller.
+#[derive(Debug, Clone)]
+pub(super) enum Door {
+    /// Who it is.
+    Known(Arc<Caller>),
+    /// The address that it comes from: each request has to show who it is.
+    Web(IpAddr),
+}
+
+impl Peer {
+    /// A caller that is known.
+    pub(super) fn known(holder: Holder, caller: Caller) -> Self {
+        Self { holder, door: Door::Known(Arc::new(caller)) }
+    }
+
+    /// Whoever sent a request over HTTPS from this address, or behind this proxy.
+    pub(super) fn of_request(address: IpAddr, proxies: &[IpAddr], headers: &HeaderMap) -> Self {
+        let address = behind_proxies(address, proxies, headers);
+        Self { holder: address.into(), door: Door::Web(address) }
+    }
+
+    /// The process that made this connection.
+    pub(super) fn of(stream: &UnixStream) -> io::Result<Self> {
+        let credentials = stream.peer_cred()?;
+        let uid = credentials.uid();
+        let user = HostUser::of(uid).map(|user| user.name);
+        let groups = match credentials.pid() {
+            // A file that cannot be read tells nothing, which grants nothing.
+            Some(pid) => process_groups(
+                &read_to_string(format!("/proc/{pid}/status")).unwrap_or_default(),
+                uid,
+            ),
+            None => Vec::new(),
+        };
+        let process = Process { uid, gid: credentials.gid(), user, groups, session: None };
+        Ok(Self::known(Holder::User(uid), Caller::Process(process)))
+    }
+}
+
+/// The address of the client. What a header says counts only from a proxy that the configuration
+/// names: the last address that is not itself such a proxy is the client's.
+fn behind_proxies(address: IpAddr, proxies: &[IpAddr], headers: &HeaderMap) -> IpAddr {
+    let mut client = address.to_canonical();
+    let lines = headers.get_all("x-forwarded-for").into_iter().filter_map(|v| v.to_str().ok());
+    let told: Vec<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();
+    for told in told.into_iter().rev() {
+        if !proxies.contains(&client) {
+            break;
+        }
+        // Some proxies tell the port, too.
+        let bare = told.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+        let Some(next) = bare.or_else(|| Some(told.parse::<SocketAddr>().ok()?.ip())) else {
+            break;
+        };
+        client = next.to_canonical();
+    }
+    client
+}
+
+/// The user that this agent runs as.
+pub(super) fn agent_uid() -> u32 {
+    rustix::process::geteuid().as_raw()
+}
+
+/// The groups of a process, from the text of proc_pid_status(5). The process that connected may be
+/// gone and another may have its number: so a process that does not run wholly as the user that the
+/// kernel named tells no groups.
+fn process_groups(status: &str, uid: u32) -> Vec<u32> {
+    let numbers = |key: &str| -> Vec<u32> {
+        let line = status.lines().find_map(|line| line.strip_prefix(key));
+        let words = line.unwrap_or_default().split_ascii_whitespace();
+        words.filter_map(|word| word.parse().ok()).collect()
+    };
+    if numbers("Uid:") != [uid; 4] {
+        return Vec::new();
+    }
+    numbers("Groups:")
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::HeaderValue;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_kernel_names_the_caller() {
+        let (ours, _theirs) = UnixStream::pair().unwrap();
+        let peer = Peer::of(&ours).unwrap();
+        let Door::Known(caller) = &peer.door else { panic!("{peer:?}") };
+        let Caller::Process(process) = &**caller else { panic!("{peer:?}") };
+        assert_eq!(process.uid, rustix::process::geteuid().as_raw());
+        assert_eq!(process.gid, rustix::process::getegid().as_raw());
+        assert_eq!(peer.holder, Holder::User(process.uid));
+    }
+
+    #[test]
+    fn only_a_listed_proxy_tells_who_the_client_is() {
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        let headers = |lines: &[&'static str]| {
+            let lines = lines.iter().map(|line| HeaderValue::from_static(line));
+            lines.map(|line| ("x-forwarded-for".parse().unwrap(), line)).collect::<HeaderMap>()
+        };
+        let proxies = [ip("10.0.0.2"), ip("10.0.0.3")];
+        for (from, lines, client) in [
+            ("192.0.2.7", &["203.0.113.1"][..], "192.0.2.7"),
+            ("10.0.0.2", &["203.0.113.1"], "203.0.113.1"),
+            ("10.0.0.2", &["6.6.6.6, 203.0.113.1"], "203.0.113.1"),
+            ("10.0.0.2", &["6.6.6.6, 203.0.113.1", "10.0.0.3"], "203.0.113.1"),
+            ("10.0.0.2", &["203.0.113.1:4711"], "203.0.113.1"),
+            ("10.0.0.2", &["[2001:db8::7]:4711"], "2001:db8::7"),
+            ("10.0.0.2", &["2001:db8::7"], "2001:db8::7"),
+            ("10.0.0.2", &["nonsense"], "10.0.0.2"),
+            ("10.0.0.2", &[], "10.0.0.2"),
+        ] {
+            assert_eq!(
+                behind_proxies(ip(from), &proxies, &headers(lines)),
+                ip(client),
+                "{lines:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_process_of_another_user_lends_no_groups() {
+        let status = "Name:\tcurl\nUid:\t1000\t1000\t1000\t1000\nGroups:\t27 990 \n";
+        assert_eq!(process_groups(status, 1000), [27, 990]);
+        assert!(process_groups(status, 1001).is_empty());
+        let setuid = status.replace("1000\t1000\t1000\t1000", "1000\t0\t0\t0");
+        assert!(process_groups(&setuid, 1000).is_empty());
+        assert!(process_groups("", 1000).is_empty());
+    }
+}

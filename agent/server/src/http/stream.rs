@@ -1,0 +1,141 @@
+//! Streams of items as server-sent events (the HTML standard, section 9.2).
+
+use std::convert::Infallible;
+use std::num::NonZeroU32;
+
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
+use futures_util::{StreamExt, stream};
+use peerage_api::events::{HEARTBEAT, Told};
+use peerage_api::{ApiError, ErrorCode, Item};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+
+use super::peer::agent_uid;
+use super::places::{Holder, Place, Places, Size};
+use super::request::By;
+use super::room::Room;
+use crate::api::{Due, Items, Step};
+
+/// How many streams are open at once of the users of this host: 128.
+const STREAMS: Size = Size { own: 16, rest: 96 };
+
+/// How many are open at once over HTTPS and through other nodes: one for each page that is open.
+const STREAMS_OF_PAGES: Size = Size { own: 256, rest: 1024 };
+
+/// The places for streams, and the signal that ends all of them.
+#[derive(Debug, Clone)]
+pub(super) struct Streams {
+    of_host: Places,
+    of_pages: Places,
+    room: Room,
+    shutdown: CancellationToken,
+}
+
+impl Streams {
+    /// Places for streams that end at `shutdown`, and whose items take from this room.
+    pub(super) fn new(room: Room, shutdown: CancellationToken) -> Self {
+        let places = |size| Places::new(size, agent_uid());
+        let (of_host, of_pages) = (places(STREAMS), places(STREAMS_OF_PAGES));
+        Self { of_host, of_pages, room, shutdown }
+    }
+
+    /// Takes a place for this holder, which is kept while the stream is open.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Busy`]; the user has as many streams as it may have now.
+    pub(super) fn place(&self, holder: Holder) -> Result<Place, ApiError> {
+        let places = match holder {
+            Holder::User(_) => &self.of_host,
+            Holder::Network(_) | Holder::Member(_) | Holder::Proxy => &self.of_pages,
+        };
+        places.take(holder, 1).map_err(|taken| {
+            let message = match taken.held {
+                0 => "all places for streams are taken".to_owned(),
+                held => format!("you follow {held} streams of the agent, and may follow no more now"),
+            };
+            let hint = "end some of them (`settings watch`, `events --follow`), or try again: places \
+                        are shared out among those who follow";
+            ApiError::new(ErrorCode::Busy, message).hint(hint)
+        })
+    }
+
+    /// Returns when all streams end.
+    pub(super) fn ended(&self) -> WaitForCancellationFutureOwned {
+        self.shutdown.clone().cancelled_owned()
+    }
+
+    /// The response that tells the items. It ends when the reader has asked it to, when the service,
+    /// the reader or the agent ends it, or when there is no room for the next item.
+    pub(super) fn response<T: Item>(&self, by: By, place: Place, items: Items<T>) -> Response {
+        let Items { steps, end } = items;
+        let ends = end.after.map(|after| Instant::now() + after);
+        let left = end.items.map(NonZeroU32::get);
+        let room = self.room.clone();
+        let telling = Telling { steps, ends, left, by, room, current: None, _place: place };
+        let events = stream::unfold(telling, |mut telling| async move {
+            let event = telling.next().await?;
+            Some((Ok::<_, Infallible>(event), telling))
+        });
+        let events = events.take_until(self.ended());
+        Sse::new(events).keep_alive(KeepAlive::new().interval(HEARTBEAT)).into_response()
+    }
+}
+
+/// A stream that is being told.
+struct Telling<T> {
+    steps: mpsc::Receiver<Step<Due<T>>>,
+    /// When the reader wants it to end.
+    ends: Option<Instant>,
+    /// How many items the reader still wants; `None` is no bound.
+    left: Option<u32>,
+    by: By,
+    room: Room,
+    /// The room of the item that is being written out.
+    current: Option<Place>,
+    _place: Place,
+}
+
+impl<T: Item> Telling<T> {
+    async fn next(&mut self) -> Option<Event> {
+        // The connection asks for the next item once it has written the one before.
+        self.current = None;
+        if self.left == Some(0) {
+            return None;
+        }
+        let step = loop {
+            // The ticket of whoever follows may end while nothing happens.
+            let look_again = Instant::now() + HEARTBEAT;
+            let until = self.ends.map_or(look_again, |ends| ends.min(look_again));
+            match timeout_at(until, self.steps.recv()).await {
+                Ok(step) => break step?,
+                Err(_) if self.ends.is_some_and(|ends| ends <= Instant::now()) => return None,
+                Err(_) if self.by.still_holds() => {}
+                Err(_) => return None,
+            }
+        };
+        if !self.by.still_holds() {
+            return None;
+        }
+        let Step { id, told } = step;
+        // A line break in an id would end the line early; ours have none, but a panic is no answer.
+        let event = Event::default().id(id.replace(|c: char| c.is_control(), ""));
+        let told = match told {
+            // A reader ignores an event without data, but keeps its id.
+            None => return Some(event),
+            Some(Told::Gap(gap)) => Told::<T>::Gap(gap),
+            Some(Told::Item(due)) => {
+                self.current = Some(self.room.wait_for(self.by.holder, due.bytes()).await.ok()?);
+                let item = due.make();
+                // Rights may be taken away while the stream is open.
+                if !self.by.sight().shows(&item) {
+                    return Some(event);
+                }
+                Told::Item(item)
+            }
+        };
+        self.left = self.left.map(|left| left - 1);
+        Some(event.data(serde_json::to_string(&told).expect("outputs are maps with text keys")))
+    }
+}

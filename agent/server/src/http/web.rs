@@ -1,0 +1,324 @@
+//! HTTPS: the connections of browsers and programs from anywhere.
+//!
+//! Nobody is known here before it has signed in, so everything is bounded: how many connections there
+//! are and how many of one network, how long a handshake and the first request may take, and for how
+//! long a connection may do nothing.
+
+use std::convert::Infallible;
+use std::future::Future;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::header::{HOST, HeaderValue, LOCATION};
+use axum::http::{Method, StatusCode};
+use axum::response::Response;
+use hyper::body::Incoming;
+use hyper::server::conn::http2;
+use hyper::service::{Service as _, service_fn};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use peerage_api::{ApiError, ErrorCode};
+use peerage_services::certs::WebCertificate;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+
+use super::connections::{
+    ACCEPT_PAUSE, BUFFER_BYTES, HEAD_TIMEOUT, Refused, STALL_MAX, all_ended, http1, until,
+};
+use super::json::refused;
+use super::patient::Patient;
+use super::peer::{Peer, agent_uid};
+use super::places::{Holder, Places, Size, Taken};
+use super::under_way::Activity;
+
+/// How many connections are open at once. One network has a quarter of what the others leave, and a
+/// proxy that the configuration names has places of its own.
+const CONNECTIONS: Size = Size { own: 256, rest: 1024 };
+
+/// How many requests are under way at once, until the last byte of their answers is written. With HTTP/2
+/// one connection can have many.
+const REQUESTS: Size = Size { own: 256, rest: 2048 };
+
+/// How long the first bytes and the handshake may take.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+
+/// The first byte of a TLS connection: a record of the handshake (RFC 8446, section 5.1).
+const TLS_HANDSHAKE: u8 = 0x16;
+
+/// How many requests of one connection may be under way at once (HTTP/2).
+const STREAMS_MAX: u32 = 32;
+
+/// How long the header of a request may be, in bytes.
+const HEADER_BYTES_MAX: u32 = 16 * 1024;
+
+/// How much one request may send ahead of what is read (HTTP/2), in bytes.
+const WINDOW_BYTES: u32 = 64 * 1024;
+
+/// How many bytes a client of HTTP/2 sends first: its preface and the head of its settings (RFC 9113,
+/// section 3.4).
+const PREFACE_BYTES: usize = 24 + 9;
+
+/// How often it is looked whether a connection does something.
+const LOOK_EVERY: Duration = Duration::from_secs(15);
+
+/// What HTTPS is served with.
+pub struct Web {
+    /// The listening socket.
+    pub listener: TcpListener,
+    /// The certificate.
+    pub certificate: WebCertificate,
+    /// The addresses of the proxies that may tell who their client is.
+    pub proxies: Arc<[IpAddr]>,
+}
+
+/// Serves the router over HTTPS until `shutdown`, then lets requests under way end, for five seconds
+/// at most.
+pub async fn serve_web(web: Web, router: Router, shutdown: CancellationToken) {
+    let places = Places::new(CONNECTIONS, agent_uid());
+    let requests = Places::new(REQUESTS, agent_uid());
+    let mut refused = Refused::default();
+    let mut connections = JoinSet::new();
+    loop {
+        let accepted = tokio::select! {
+            () = shutdown.cancelled() => break,
+            Some(_) = connections.join_next() => continue,
+            accepted = web.listener.accept() => accepted,
+        };
+        let (stream, remote) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                debug!(%error, "a connection could not be taken in");
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        let address = remote.ip().to_canonical();
+        let holder = match web.proxies.contains(&address) {
+            true => Holder::Proxy,
+            false => Holder::from(address),
+        };
+        let Ok(place) = places.take(holder, 1) else {
+            // There is nothing to say before a handshake.
+            refused.note(holder);
+            continue;
+        };
+        let (proxies, certificate) = (web.proxies.clone(), web.certificate.clone());
+        let router = router.clone();
+        let (requests, shutdown) = (requests.clone(), shutdown.clone());
+        connections.spawn(async move {
+            let served =
+                serve_one(stream, address, proxies, certificate, router, requests, shutdown);
+            if let Err(error) = served.await {
+                debug!(%remote, error, "a connection broke");
+            }
+            drop(place);
+        });
+    }
+    drop(web.listener);
+    all_ended(connections).await;
+}
+
+async fn serve_one(
+    stream: TcpStream,
+    address: IpAddr,
+    proxies: Arc<[IpAddr]>,
+    certificate: WebCertificate,
+    router: Router,
+    requests: Places,
+    shutdown: CancellationToken,
+) -> Result<(), String> {
+    // Without it small answers would wait for the confirmation of those before.
+    let _ = stream.set_nodelay(true);
+    let begun = Instant::now();
+    let mut first = [0];
+    let peeked = timeout(HANDSHAKE_MAX, stream.peek(&mut first)).await;
+    match peeked.map_err(|_| "nothing came".to_owned())?.map_err(|error| error.to_string())? {
+        0 => return Ok(()),
+        _ if first[0] != TLS_HANDSHAKE => return redirect(stream).await,
+        _ => {}
+    }
+    let current = certificate.current().await.map_err(|error| error.to_string())?;
+    let handshake =
+        TlsAcceptor::from(current.config.clone()).accept(Patient::new(stream, STALL_MAX));
+    let left = HANDSHAKE_MAX.saturating_sub(begun.elapsed());
+    let stream = timeout(left, handshake).await.map_err(|_| "the handshake was slow".to_owned())?;
+    let stream = stream.map_err(|error| error.to_string())?;
+    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+
+    let activity = Activity::new();
+    let router = TowerToHyperService::new(router);
+    let noted = activity.clone();
+    let service = service_fn(move |request: hyper::Request<Incoming>| {
+        let peer = Peer::of_request(address, &proxies, request.headers());
+        let (place, taken) = match requests.take(peer.holder, 1) {
+            Ok(place) => (Some(place), None),
+            Err(taken) => (None, Some(taken)),
+        };
+        let under_way = noted.begin(place);
+        let mut request = request.map(|body| match is_http2 {
+            true => under_way.asked(body),
+            false => Body::new(body),
+        });
+        let answering = match taken {
+            Some(taken) => Err(taken),
+            None => {
+                request.extensions_mut().insert(peer);
+                Ok(router.call(request))
+            }
+        };
+        async move {
+            let response = match answering {
+                Ok(answering) => answering.await?,
+                Err(taken) => too_many(taken),
+            };
+            Ok::<Response, Infallible>(response.map(|body| under_way.answered(body)))
+        }
+    });
+    let ended = if is_http2 {
+        let connection = http2::Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(STREAMS_MAX)
+            .max_header_list_size(HEADER_BYTES_MAX)
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(2 * WINDOW_BYTES)
+            .max_send_buf_size(BUFFER_BYTES)
+            .keep_alive_interval(HEAD_TIMEOUT)
+            .keep_alive_timeout(HANDSHAKE_MAX)
+            .serve_connection(TokioIo::new(Prompt::new(stream, PREFACE_BYTES)), service);
+        let over = async {
+            while !activity.is_idle() && !activity.stalls() {
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        let end = async {
+            tokio::select! {
+                () = shutdown.cancelled() => {}
+                () = over => {}
+            }
+        };
+        until(end, connection).await
+    } else {
+        until(shutdown.cancelled(), http1().serve_connection(TokioIo::new(stream), service)).await
+    };
+    ended.map_err(|error| error.to_string())
+}
+
+fn too_many(taken: Taken) -> Response {
+    let message = match taken.held {
+        0 => "as many requests are under way as the agent takes".to_owned(),
+        held => {
+            format!("{held} requests from your network are under way, and no more are taken now")
+        }
+    };
+    refused(&ApiError::new(ErrorCode::Busy, message).hint("wait for the answers, and try again"))
+}
+
+/// Answers a request that came without TLS: a browser is sent to the same address with it.
+async fn redirect(stream: TcpStream) -> Result<(), String> {
+    let answer = service_fn(|request: hyper::Request<Incoming>| async move {
+        Ok::<Response, Infallible>(elsewhere(&request))
+    });
+    let answering = http1().keep_alive(false).serve_connection(TokioIo::new(stream), answer);
+    let ended = timeout(HANDSHAKE_MAX, answering).await.map_err(|_| "it was slow".to_owned())?;
+    ended.map_err(|error| error.to_string())
+}
+
+fn elsewhere(request: &hyper::Request<Incoming>) -> Response {
+    let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
+    let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
+    let to = host.and_then(|host| HeaderValue::try_from(format!("https://{host}{path}")).ok());
+    match to {
+        Some(to) if matches!(*request.method(), Method::GET | Method::HEAD) => {
+            let mut response = Response::new(Body::from("this port speaks HTTPS\n"));
+            *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
+            response.headers_mut().insert(LOCATION, to);
+            response
+        }
+        _ => {
+            let message = "this port speaks HTTPS, and what was sent here was readable on the way";
+            refused(
+                &ApiError::new(ErrorCode::BadRequest, message).hint("begin the URL with https://"),
+            )
+        }
+    }
+}
+
+/// A stream that breaks unless its first bytes come in time.
+struct Prompt<S> {
+    stream: S,
+    /// How many bytes are still to come, and until when.
+    awaited: Option<(usize, Pin<Box<Sleep>>)>,
+}
+
+impl<S> Prompt<S> {
+    fn new(stream: S, bytes: usize) -> Self {
+        Self { stream, awaited: Some((bytes, Box::pin(sleep(HANDSHAKE_MAX)))) }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Prompt<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = into.filled().len();
+        let read = Pin::new(&mut self.stream).poll_read(context, into);
+        let Some((awaited, deadline)) = &mut self.awaited else { return read };
+        *awaited = awaited.saturating_sub(into.filled().len() - before);
+        if *awaited == 0 {
+            self.awaited = None;
+        } else if read.is_pending() {
+            ready!(deadline.as_mut().poll(context));
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        read
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Prompt<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+/// Binds the port of the pages.
+///
+/// # Errors
+/// Why not, in words.
+pub async fn bind_web(address: SocketAddr) -> Result<TcpListener, String> {
+    TcpListener::bind(address).await.map_err(|error| match error.kind() {
+        io::ErrorKind::AddrInUse => {
+            format!("another program has the TCP port {address}")
+        }
+        io::ErrorKind::PermissionDenied => format!(
+            "the agent may not listen on TCP {address}: ports below 1024 take \
+             a right that it does not have (CAP_NET_BIND_SERVICE); take a higher port, or put a proxy \
+             before it"
+        ),
+        _ => format!("cannot listen on TCP {address}: {error}"),
+    })
+}

@@ -1,0 +1,361 @@
+//! The metrics, in one table. What is scraped is written from it, and tests hold README, the dashboard
+//! and the alerts of `deploy/` to it.
+//!
+//! Names and units follow Prometheus' conventions: base units, `_total` for what only grows, and times
+//! as seconds since 1970.
+
+use std::fmt::Write;
+
+use peerage_api::members::{Member, MemberState};
+use peerage_model::guests::{Health, State};
+use peerage_model::metrics;
+use peerage_types::notice::NoticeKind;
+
+use crate::api::Figures;
+
+/// How a metric moves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MetricKind {
+    /// It only grows, and begins anew when the agent starts.
+    Counter,
+    /// It goes up and down.
+    Gauge,
+}
+
+impl MetricKind {
+    /// Its word in the text format.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Counter => "counter",
+            Self::Gauge => "gauge",
+        }
+    }
+}
+
+/// A metric of this node.
+pub struct Metric {
+    /// Its name.
+    pub name: &'static str,
+    /// How it moves.
+    pub kind: MetricKind,
+    /// What tells its series apart; `None` where it has only one.
+    pub label: Option<&'static str>,
+    /// What it says, in one sentence.
+    pub help: &'static str,
+    read: fn(&Figures) -> Vec<Sample>,
+}
+
+/// The value of the label and that of the metric, as they are written. A metric without a label has one
+/// sample, or none where there is nothing to tell.
+type Sample = (String, String);
+
+const fn gauge(
+    name: &'static str,
+    label: Option<&'static str>,
+    help: &'static str,
+    read: fn(&Figures) -> Vec<Sample>,
+) -> Metric {
+    Metric { name, kind: MetricKind::Gauge, label, help, read }
+}
+
+const fn counter(
+    name: &'static str,
+    help: &'static str,
+    read: fn(&Figures) -> Vec<Sample>,
+) -> Metric {
+    Metric { name, kind: MetricKind::Counter, label: None, help, read }
+}
+
+/// All metrics, in the order in which they are told.
+pub const METRICS: &[Metric] = &[
+    gauge("peerage_build_info", Some("version"), "Always 1; the label tells the version.", |f| {
+        vec![labelled(&f.status.version, 1)]
+    }),
+    gauge("peerage_uptime_seconds", None, "For how long the agent has been running.", |f| {
+        one(f.status.uptime_s)
+    }),
+    gauge(
+        "peerage_members",
+        Some("state"),
+        "Members by their state, as this node sees them.",
+        |f| {
+            STATES
+                .iter()
+                .map(|state| labelled(state.word(), count(f, |m| m.state == *state)))
+                .collect()
+        },
+    ),
+    gauge("peerage_members_failed", None, "Members that are down, and not in maintenance.", |f| {
+        one(count(f, |m| m.state == MemberState::Down && m.maintenance.is_none()))
+    }),
+    gauge("peerage_members_in_maintenance", None, "Members that are in maintenance.", |f| {
+        one(count(f, |m| m.maintenance.is_some()))
+    }),
+    gauge("peerage_guests", Some("state"), "The guests of this node by their state.", |f| {
+        let count = |state| f.guests.guests.iter().filter(|guest| guest.state == state).count();
+        State::ALL.map(|state| labelled(state.word(), count(state))).into()
+    }),
+    gauge("peerage_engines", Some("health"), "The engines of this node by how they answer.", |f| {
+        let count = |health| f.guests.sources.iter().filter(|it| it.health == health).count();
+        Health::ALL.map(|health| labelled(health.word(), count(health))).into()
+    }),
+    counter(
+        "peerage_guest_actions_total",
+        "Starts, stops and other actions that were done to guests of this node.",
+        |f| one(f.power.done),
+    ),
+    counter(
+        "peerage_guest_actions_failed_total",
+        "Such actions that failed, or were refused.",
+        |f| one(f.power.failed),
+    ),
+    gauge(
+        "peerage_member_round_trip_seconds",
+        Some("member"),
+        "The round trip to each member that answers.",
+        |f| {
+            let timed = |m: &Member| Some(labelled(&m.name, m.rtt_ms? / 1e3));
+            f.members.iter().filter_map(timed).collect()
+        },
+    ),
+    gauge(
+        "peerage_members_in_sync",
+        None,
+        "Members that hold the settings that this node holds.",
+        |f| one(count(f, |m| !m.state.is_gone() && is_in_sync(m, f))),
+    ),
+    gauge(
+        "peerage_members_lagging",
+        None,
+        "Members of which this node does not know that they hold the same settings.",
+        |f| one(count(f, |m| !m.state.is_gone() && !is_in_sync(m, f))),
+    ),
+    gauge("peerage_settings_documents", None, "Documents in the settings.", |f| {
+        one(f.status.settings.documents)
+    }),
+    counter("peerage_settings_changes_total", "Changes of settings, written on any node.", |f| {
+        one(f.changes)
+    }),
+    gauge("peerage_settings_conflicts", None, "Conflicts that nobody has settled yet.", |f| {
+        one(f.status.settings.conflicts)
+    }),
+    gauge(
+        "peerage_mirror_documents",
+        Some("files"),
+        "Documents by whether their files on this host say what is set; absent where the mirror is off.",
+        |f| {
+            let counts = f.mirror.iter();
+            counts
+                .flat_map(|counts| {
+                    [labelled("current", counts.current), labelled("failed", counts.failed)]
+                })
+                .collect()
+        },
+    ),
+    gauge(
+        "peerage_consumers",
+        Some("state"),
+        "Hooks, templates, storages and other consumers of this host by whether they have taken what is set.",
+        |f| {
+            let counts = f.consumers;
+            vec![
+                labelled("current", counts.current),
+                labelled("due", counts.due),
+                labelled("failed", counts.failed),
+            ]
+        },
+    ),
+    gauge(
+        "peerage_notifications_waiting",
+        None,
+        "Notifications that this node has seen and their targets have not got yet.",
+        |f| one(f.notifications.waiting),
+    ),
+    counter("peerage_notifications_sent_total", "Notifications that this node has sent.", |f| {
+        one(f.notifications.sent)
+    }),
+    counter(
+        "peerage_notifications_given_up_total",
+        "Notifications that this node gave up, since they were too many or too old.",
+        |f| one(f.notifications.given_up),
+    ),
+    gauge(
+        "peerage_settings_bytes",
+        Some("part"),
+        "What this node keeps of the settings, by use.",
+        |f| {
+            let room = &f.status.settings.room;
+            vec![
+                labelled("live", room.live_bytes),
+                labelled("history", room.history_bytes),
+                labelled("markers", room.marker_bytes),
+                labelled("records", room.record_bytes),
+            ]
+        },
+    ),
+    gauge(
+        "peerage_settings_limit_bytes",
+        None,
+        "How large the live part may grow before writes are refused.",
+        |f| one(f.status.settings.room.limit_bytes),
+    ),
+    gauge(
+        "peerage_settings_writers",
+        None,
+        "Starts of agents that wrote something and are still told apart.",
+        |f| one(f.status.settings.room.writers),
+    ),
+    counter(
+        "peerage_settings_agreements_total",
+        "How often the members have agreed on what can be forgotten for good.",
+        |f| one(f.status.settings.room.agreements),
+    ),
+    gauge("peerage_journal_bytes", None, "The journal on this node's disk.", |f| {
+        one(f.status.settings.room.journal_bytes)
+    }),
+    counter("peerage_mesh_received_bytes_total", "Bytes received from members.", |f| {
+        one(f.mesh.bytes_in)
+    }),
+    counter("peerage_mesh_sent_bytes_total", "Bytes sent to members.", |f| one(f.mesh.bytes_out)),
+    gauge("peerage_mesh_peers", None, "Members with which there is a connection now.", |f| {
+        one(f.peers)
+    }),
+    counter("peerage_mesh_connections_total", "Connections made with members.", |f| {
+        one(f.mesh.connections)
+    }),
+    counter("peerage_mesh_handshakes_total", "Handshakes that others began with this node.", |f| {
+        one(f.mesh.handshakes_in)
+    }),
+    counter("peerage_mesh_dials_total", "Connections that this node tried to make.", |f| {
+        one(f.mesh.dials)
+    }),
+    counter(
+        "peerage_mesh_dial_failures_total",
+        "Connections that this node tried to make in vain.",
+        |f| one(f.mesh.dials_failed),
+    ),
+    gauge(
+        "peerage_clock_offset_seconds",
+        None,
+        "How far this node's clock is ahead of its peers' median; absent where there are no peers.",
+        |f| f.status.clock.iter().flat_map(|clock| one(clock.ahead_ms as f64 / 1e3)).collect(),
+    ),
+    gauge(
+        "peerage_notices",
+        Some("kind"),
+        "1 for each state of this node that needs a person.",
+        |f| {
+            let stands =
+                |kind: &str| f.status.notices.iter().any(|n| n.kind.as_deref() == Some(kind));
+            let kinds = NoticeKind::ALL.into_iter().map(NoticeKind::word);
+            kinds.map(|kind| labelled(kind, u8::from(stands(kind)))).collect()
+        },
+    ),
+    gauge(
+        "peerage_certificate_expiry_seconds",
+        Some("name"),
+        "When each certificate of this node ends, in seconds since 1970; without a name, that of its pages.",
+        |f| {
+            let named = f.certificates.iter().map(|(name, ms)| (name.as_str(), *ms));
+            let all = f.certificate_expires_ms.map(|ms| ("", ms)).into_iter().chain(named);
+            all.map(|(name, ms)| labelled(name, ms as f64 / 1e3)).collect()
+        },
+    ),
+];
+
+/// The states that members are counted by.
+const STATES: [MemberState; 5] = [
+    MemberState::Alive,
+    MemberState::Suspect,
+    MemberState::Down,
+    MemberState::Left,
+    MemberState::Removed,
+];
+
+fn one(value: impl ToString) -> Vec<Sample> {
+    vec![(String::new(), value.to_string())]
+}
+
+fn labelled(label: &str, value: impl ToString) -> Sample {
+    (label.to_owned(), value.to_string())
+}
+
+fn count(figures: &Figures, counts: impl Fn(&&Member) -> bool) -> usize {
+    figures.members.iter().filter(counts).count()
+}
+
+fn is_in_sync(member: &Member, figures: &Figures) -> bool {
+    member.is_self || member.digest.as_ref() == Some(&figures.status.settings.digest)
+}
+
+/// The figures in Prometheus' text format.
+pub(super) fn text(figures: &Figures) -> String {
+    let mut text = String::new();
+    for metric in METRICS {
+        let Metric { name, kind, label, help, read } = metric;
+        let samples = read(figures);
+        if samples.is_empty() {
+            continue;
+        }
+        let head = format!("# HELP {name} {help}\n# TYPE {name} {}\n", kind.word());
+        text.push_str(&head);
+        for (of, value) in samples {
+            let label = label.filter(|_| !of.is_empty());
+            let label = label.map(|label| format!("{{{label}=\"{}\"}}", escaped(&of)));
+            let _ = writeln!(text, "{name}{} {value}", label.unwrap_or_default());
+        }
+    }
+    text
+}
+
+/// The figures for other formats.
+pub(super) fn samples(figures: &Figures) -> Vec<metrics::Sample> {
+    let of_metric = |metric: &'static Metric| {
+        (metric.read)(figures).into_iter().filter_map(|(of, value)| {
+            Some(metrics::Sample {
+                name: metric.name,
+                is_counter: metric.kind == MetricKind::Counter,
+                label: metric.label.filter(|_| !of.is_empty()).map(|label| (label, of)),
+                value: value.parse().ok()?,
+            })
+        })
+    };
+    METRICS.iter().flat_map(of_metric).collect()
+}
+
+/// The value of a label, with what would end it or its line escaped.
+fn escaped(value: &str) -> String {
+    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    const DASHBOARD: &str = include_str!("../../../../deploy/grafana.json");
+    const SCRAPE: &str = include_str!("../../../../deploy/prometheus.yml");
+
+    #[test]
+    fn what_is_deployed_names_only_metrics_that_there_are() {
+        let known: BTreeSet<_> = METRICS.iter().map(|metric| metric.name).collect();
+        for (file, text) in [("grafana.json", DASHBOARD), ("prometheus.yml", SCRAPE)] {
+            let named = names(text);
+            assert!(!named.is_empty(), "{file} names no metric at all");
+            let strange: Vec<_> = named.iter().filter(|name| !known.contains(**name)).collect();
+            assert!(strange.is_empty(), "{file} names {strange:?}");
+        }
+    }
+
+    #[test]
+    fn a_label_cannot_end_early() {
+        assert_eq!(escaped("a\"} 1\nb\\"), "a\\\"} 1\\nb\\\\");
+    }
+
+    /// The words in a text that begin as our metrics do.
+    fn names(text: &str) -> BTreeSet<&str> {
+        let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
+        text.split(|c| !is_part(c)).filter(|word| word.starts_with("peerage_")).collect()
+    }
+}

@@ -1,0 +1,98 @@
+//! What monitoring systems ask this node, apart from the operations: `/healthz`, whether it is ready,
+//! and `/metrics`, its figures for Prometheus.
+//!
+//! `/healthz` is for load balancers and for strangers, so it tells no names. `/metrics` names the
+//! members, so it takes the right `dc.audit` on `/`, unless the configuration opens it to everyone.
+
+mod metrics;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Bytes;
+use axum::extract::{Extension, State};
+use axum::http::StatusCode;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use peerage_api::ApiError;
+use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::metrics::Report;
+use peerage_services::access::Asking;
+use peerage_services::apply::Meter;
+use serde_json::json;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::api::{Agent, admit};
+use crate::http::{refused, signed_in};
+
+pub use metrics::{METRICS, Metric, MetricKind};
+
+/// Prometheus' text format.
+const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// For how long the figures are told again as they are.
+const TOLD_FOR: Duration = Duration::from_secs(1);
+
+/// The routes for monitoring. With `is_open`, everyone may read the metrics.
+pub fn routes(agent: Agent, is_open: bool) -> Router {
+    let desk = Desk { agent, is_open, told: Arc::default() };
+    let figures = |State(desk): State<Desk>, Extension(asking): Extension<Asking>| async move {
+        desk.figures(&asking).await.unwrap_or_else(|error| refused(&error))
+    };
+    Router::new().route("/healthz", get(health)).route("/metrics", get(figures)).with_state(desk)
+}
+
+/// Reads the same metrics for the servers to which this node sends them.
+pub fn meter(agent: Agent) -> Meter {
+    let started_ms = agent.now_ms();
+    Arc::new(move || {
+        let agent = agent.clone();
+        Box::pin(async move {
+            let samples = metrics::samples(&agent.figures().await.map_err(|error| error.message)?);
+            let (node, datacenter) = agent.names();
+            let datacenter = datacenter.unwrap_or_default();
+            Ok(Report { datacenter, node, started_ms, at_ms: agent.now_ms(), samples })
+        })
+    })
+}
+
+/// Where monitoring systems ask.
+#[derive(Clone)]
+struct Desk {
+    agent: Agent,
+    /// Whether everyone may read the metrics.
+    is_open: bool,
+    /// The text that was told last, and when it was made.
+    told: Arc<Mutex<Option<(Instant, Bytes)>>>,
+}
+
+async fn health(State(desk): State<Desk>) -> Response {
+    let (status, told) = match desk.agent.readiness().await {
+        Ok(()) => (StatusCode::OK, json!({"ready": true})),
+        Err(why) => {
+            (StatusCode::SERVICE_UNAVAILABLE, json!({"ready": false, "message": why.to_string()}))
+        }
+    };
+    (status, [(CACHE_CONTROL, "no-store")], Json(told)).into_response()
+}
+
+impl Desk {
+    async fn figures(&self, asking: &Asking) -> Result<Response, ApiError> {
+        if !self.is_open {
+            let policy = self.agent.sign_in().rights().policy();
+            let right = Verb::audit(Area::DataCenter).on(Resource::Root);
+            admit(&policy, &*signed_in(asking)?, right)?;
+        }
+        // However many ask, and whoever they are, the figures are gathered once a second.
+        let mut told = self.told.lock().await;
+        let text = match told.take().filter(|(made, _)| made.elapsed() < TOLD_FOR) {
+            Some((made, text)) => (made, text),
+            None => (Instant::now(), metrics::text(&self.agent.figures().await?).into()),
+        };
+        *told = Some(text.clone());
+        Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text.1).into_response())
+    }
+}

@@ -1,0 +1,135 @@
+//! Passwords: hashed by argon2id (RFC 9106), a few at a time, so that sign-ins can neither fill the
+//! memory nor keep the agent's processors. They are hashed in their composed form (NFC), since systems
+//! send some letters as one character or as two.
+
+use std::sync::Arc;
+use std::thread::available_parallelism;
+
+use argon2::password_hash::phc::PasswordHash;
+use argon2::{Algorithm, Argon2, Params, PasswordHasher, PasswordVerifier, Version};
+use peerage_crdt::composed;
+use tokio::sync::Semaphore;
+
+/// How many KiB one hash takes, and how many passes: OWASP's Password Storage Cheat Sheet names 19 MiB
+/// and two passes first.
+const MEMORY_KIB: u32 = 19 * 1024;
+const PASSES: u32 = 2;
+
+/// How many hashes are made at once at most: each takes [`MEMORY_KIB`].
+const AT_ONCE_MAX: usize = 2;
+
+/// How many sign-ins may wait for their turn.
+const WAITING_MAX: usize = 64;
+
+/// As many sign-ins wait as may.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("too many people sign in just now: try again in a moment")]
+pub struct Crowded;
+
+/// Where passwords are hashed. Cheap to clone; clones share it.
+#[derive(Debug, Clone)]
+pub(super) struct Passwords {
+    turns: Arc<Semaphore>,
+    places: Arc<Semaphore>,
+}
+
+impl Passwords {
+    pub(super) fn new() -> Self {
+        // One processor stays free for the agent, where there are several.
+        let processors = available_parallelism().map_or(1, usize::from);
+        let at_once = (processors / 2).clamp(1, AT_ONCE_MAX);
+        let semaphore = |permits| Arc::new(Semaphore::new(permits));
+        Self { turns: semaphore(at_once), places: semaphore(WAITING_MAX) }
+    }
+
+    /// The hash of a password, as a PHC string.
+    ///
+    /// # Errors
+    /// [`Crowded`].
+    pub(super) async fn hash(&self, password: String) -> Result<String, Crowded> {
+        let salt: [u8; 16] = rand::random();
+        self.compute(move || {
+            let hashed = argon2().hash_password_with_salt(composed(&password).as_bytes(), &salt);
+            hashed.expect("the salt and the parameters fit").to_string()
+        })
+        .await
+    }
+
+    /// Whether a password has this hash. Without a hash it takes as long, and the answer is `false`: so
+    /// the time does not tell which names there are.
+    ///
+    /// # Errors
+    /// [`Crowded`].
+    pub(super) async fn verify(
+        &self,
+        password: String,
+        hash: Option<String>,
+    ) -> Result<bool, Crowded> {
+        self.compute(move || match hash.as_deref().map(PasswordHash::new) {
+            Some(Ok(hash)) => {
+                argon2().verify_password(composed(&password).as_bytes(), &hash).is_ok()
+            }
+            _ => {
+                let _ = argon2().hash_password_with_salt(password.as_bytes(), &[0; 16]);
+                false
+            }
+        })
+        .await
+    }
+
+    async fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Crowded> {
+        let place = self.places.clone().try_acquire_owned().map_err(|_| Crowded)?;
+        let turn = self.turns.clone().acquire_owned().await.map_err(|_| Crowded)?;
+        // The turn ends with the work, also where nobody waits for it any more.
+        let done = tokio::task::spawn_blocking(move || {
+            let _held = (place, turn);
+            yield_to_others();
+            work()
+        });
+        done.await.map_err(|_| Crowded)
+    }
+}
+
+fn argon2() -> Argon2<'static> {
+    let params = Params::new(MEMORY_KIB, PASSES, 1, None).expect("the parameters are in range");
+    Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
+}
+
+/// Gives this thread the least share of the processors, so that the agent goes on answering. The
+/// thread keeps it: other work of such threads waits for files, and not for a processor.
+fn yield_to_others() {
+    const LEAST: i32 = 19;
+    // Without it everything works, only slower beside a sign-in.
+    let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), LEAST);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_password_has_its_hash_and_no_other_has() {
+        let passwords = Passwords::new();
+        let hash = passwords.hash("violet tram under cheese".into()).await.unwrap();
+        assert!(hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{hash}");
+        let verify = |password: &str, hash: Option<&String>| {
+            passwords.verify(password.to_owned(), hash.cloned())
+        };
+        assert_eq!(verify("violet tram under cheese", Some(&hash)).await, Ok(true));
+        assert_eq!(verify("violet tram under cheesy", Some(&hash)).await, Ok(false));
+        assert_eq!(verify("violet tram under cheese", None).await, Ok(false));
+        let hash = passwords.hash("caf\u{e9} under the tram".into()).await.unwrap();
+        assert_eq!(verify("cafe\u{301} under the tram", Some(&hash)).await, Ok(true));
+    }
+
+    #[tokio::test]
+    async fn a_crowd_is_turned_away_and_not_queued_without_end() {
+        let passwords = Passwords::new();
+        let all = (0..WAITING_MAX + 8).map(|_| passwords.verify("x".into(), None));
+        let all = futures_util::future::join_all(all).await;
+        assert_eq!(all.iter().filter(|one| one.is_err()).count(), 8);
+    }
+}

@@ -1,0 +1,204 @@
+//! Who may do what, as it stands at each moment.
+//!
+//! The rights are not frozen while a connection or a stream is open: a user whom root takes out of
+//! the group may do no more from the next call on.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use peerage_model::access::{Caller, Host, Policy};
+use peerage_node::node::Node;
+
+/// For how long a file may be written again without a new time of its change: the kernel's clock for
+/// files ticks every few milliseconds.
+const TICK: Duration = Duration::from_secs(1);
+
+/// The rights on this agent. Cheap to clone; clones share it.
+#[derive(Clone)]
+pub struct Rights {
+    /// The node tells what its Data Center has decided.
+    node: Arc<Node>,
+    users: Arc<HostUsers>,
+}
+
+/// The users of this host, as its files tell them apart.
+#[derive(Debug)]
+struct HostUsers {
+    /// The name of the group whose members get grants of their own.
+    group: String,
+    /// Where the host lists its groups, as of group(5).
+    groups: PathBuf,
+    agent_uid: u32,
+    known: Mutex<Option<Known>>,
+}
+
+/// How the host's users are told apart, as of one reading of its file of groups.
+#[derive(Debug)]
+struct Known {
+    host: Arc<Host>,
+    file: Option<Version>,
+}
+
+/// One version of a file, as far as its inode tells versions apart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Version {
+    inode: u64,
+    bytes: u64,
+    changed: (i64, i64),
+}
+
+impl Rights {
+    /// The rights on this node. `group` is the name of the group that is told apart, as the file
+    /// `groups` lists it. If that file cannot be read, nobody is in the group.
+    pub fn new(node: Arc<Node>, group: String, groups: PathBuf) -> Self {
+        Self { node, users: Arc::new(HostUsers::new(group, groups)) }
+    }
+
+    /// The policy as it stands now.
+    pub fn policy(&self) -> Policy {
+        self.policy_with(self.users.now())
+    }
+
+    /// The policy as it stands now, to decide what this one caller may do. It looks at the host's file of
+    /// groups only where that file can change the decision.
+    pub fn policy_for(&self, caller: &Caller) -> Policy {
+        match caller {
+            Caller::Process(process) if process.uid != 0 => self.policy(),
+            _ => self.policy_with(self.users.last()),
+        }
+    }
+
+    fn policy_with(&self, host: Arc<Host>) -> Policy {
+        let membership = self.node.membership();
+        let views = membership.map(|membership| membership.replica.views().borrow().clone());
+        let (roster, access) = views.map(|views| (views.roster, views.access)).unwrap_or_default();
+        let (me, now_ms) = (self.node.id(), self.node.now().wall_ms);
+        Policy { host, me, roster, access, now_ms }
+    }
+}
+
+impl HostUsers {
+    fn new(group: String, groups: PathBuf) -> Self {
+        let agent_uid = rustix::process::geteuid().as_raw();
+        Self { group, groups, agent_uid, known: Mutex::default() }
+    }
+
+    /// How the users are told apart now. The host's file is read where it has changed.
+    fn now(&self) -> Arc<Host> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = Version::of(&self.groups).ok();
+        match &*known {
+            Some(known) if known.file.is_some() && known.file == file => known.host.clone(),
+            _ => {
+                let host = Arc::new(self.read());
+                // If the file was changed just now, its next change might not show in the inode: so
+                // this version is not kept.
+                let file = file.filter(Version::is_settled);
+                *known = Some(Known { host: host.clone(), file });
+                host
+            }
+        }
+    }
+
+    /// How the users were told apart when the host's file was last read.
+    fn last(&self) -> Arc<Host> {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let host = known.as_ref().map(|known| known.host.clone());
+        drop(known);
+        host.unwrap_or_else(|| self.now())
+    }
+
+    fn read(&self) -> Host {
+        let text = fs::read_to_string(&self.groups).unwrap_or_default();
+        let listed = Group::find(&text, &self.group);
+        Host {
+            agent_uid: self.agent_uid,
+            group: self.group.clone(),
+            group_id: listed.as_ref().map(|listed| listed.id),
+            members: listed.map(|listed| listed.members).unwrap_or_default(),
+        }
+    }
+}
+
+impl Version {
+    fn of(path: &Path) -> io::Result<Self> {
+        let found = fs::metadata(path)?;
+        let changed = (found.ctime(), found.ctime_nsec());
+        Ok(Self { inode: found.ino(), bytes: found.len(), changed })
+    }
+
+    /// Whether a further change of the file would show in its inode.
+    fn is_settled(&self) -> bool {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let changed = Duration::from_secs(u64::try_from(self.changed.0).unwrap_or(0));
+        now > changed + 2 * TICK
+    }
+}
+
+/// A line of group(5).
+#[derive(Debug, PartialEq, Eq)]
+struct Group {
+    id: u32,
+    members: Vec<String>,
+}
+
+impl Group {
+    fn find(text: &str, name: &str) -> Option<Self> {
+        text.lines().find_map(|line| {
+            let mut fields = line.split(':');
+            if fields.next()? != name {
+                return None;
+            }
+            let id = fields.nth(1)?.parse().ok()?;
+            let members = fields.next()?.split(',').filter(|member| !member.is_empty());
+            Some(Self { id, members: members.map(str::to_owned).collect() })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_are_found_in_the_hosts_file() {
+        let group = "root:x:0:\npeerage:x:990:alice,bob\nempty:x:7:\nodd:x:many:\n";
+        let peerage = Group { id: 990, members: vec!["alice".into(), "bob".into()] };
+        assert_eq!(Group::find(group, "peerage"), Some(peerage));
+        assert_eq!(Group::find(group, "empty"), Some(Group { id: 7, members: vec![] }));
+        assert_eq!(Group::find(group, "odd"), None);
+        assert_eq!(Group::find(group, "peer"), None);
+    }
+
+    #[test]
+    fn the_group_is_that_of_the_file_as_it_is_now() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("group");
+        let users = HostUsers::new("peerage".into(), file.clone());
+        assert_eq!(users.now().group_id, None, "there is no file");
+        // The texts have one length, and are written within one tick of the kernel's clock for
+        // files.
+        for id in [990, 991, 992] {
+            fs::write(&file, format!("peerage:x:{id}:alice\n")).unwrap();
+            assert_eq!(users.now().group_id, Some(id));
+        }
+        fs::remove_file(&file).unwrap();
+        assert_eq!(users.now().group_id, None);
+    }
+
+    #[test]
+    fn a_file_that_has_settled_is_read_once() {
+        let version = |seconds: u64| {
+            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+            let changed = i64::try_from(now.as_secs() - seconds).unwrap();
+            Version { inode: 1, bytes: 1, changed: (changed, 0) }
+        };
+        assert!(!version(0).is_settled() && version(60).is_settled());
+        let ahead = Version { changed: (i64::MAX, 0), ..version(0) };
+        assert!(!ahead.is_settled());
+    }
+}

@@ -1,0 +1,214 @@
+//! Secrets for the units of this host. A unit says `LoadCredential=NAME:SOCKET`, and systemd asks on this socket
+//! before it starts the unit (systemd.exec(5)). So the secret lies in no file that stays.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path as File, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_api::effects::Use;
+use peerage_crdt::{Path, Replica, Stamp};
+use peerage_model::settings::for_node;
+use peerage_node::node::Node;
+use rustix::net::{SocketAddrUnix, getpeername};
+use serde_json::Value;
+use tokio::io::{AsyncWriteExt, Interest};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::due::read;
+use super::sheet::Sheet;
+
+/// Below this path stand the secrets for units.
+const CREDENTIALS: &str = "credentials/";
+
+/// How often the agent looks again while a unit waits for its secret.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// How long the agent waits where it cannot take a connection.
+const REST: Duration = Duration::from_secs(1);
+
+/// Of how many units the agent remembers what they got. Transient units have ever new names.
+const UNITS_MAX: usize = 1024;
+
+/// The units that asked since the agent started: the stamp of the secret that each got, or why it waits. Cheap to
+/// clone; clones share them.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Units(watch::Sender<BTreeMap<Asked, Result<Stamp, String>>>);
+
+impl Units {
+    /// The units that asked for a document, which has this stamp now.
+    pub(super) fn uses(&self, path: &Path, stamp: Option<Stamp>) -> Vec<Use> {
+        let used = |(asked, got): (&Asked, &Result<Stamp, String>)| Use {
+            by: "systemd".to_owned(),
+            at: asked.unit.clone(),
+            stamp: got.as_ref().ok().map(Stamp::to_string),
+            why: match got {
+                Ok(got) if Some(*got) == stamp => None,
+                Ok(_) => Some("the unit keeps what it got until it is started again".to_owned()),
+                Err(why) => Some(format!("the unit waits: {why}")),
+            },
+        };
+        self.0
+            .borrow()
+            .iter()
+            .filter(|(asked, _)| asked.path() == path.as_str())
+            .map(used)
+            .collect()
+    }
+
+    /// The paths of the secrets for which units wait.
+    pub(super) fn awaited(&self) -> Vec<String> {
+        self.0
+            .borrow()
+            .iter()
+            .filter(|(_, got)| got.is_err())
+            .map(|(asked, _)| asked.path())
+            .collect()
+    }
+
+    /// Tells when any of this changes.
+    pub(super) fn changes(&self) -> watch::Receiver<impl Send + Sync + use<>> {
+        self.0.subscribe()
+    }
+
+    fn note(&self, asked: &Asked, got: Result<Stamp, String>) {
+        self.0.send_modify(|units| {
+            if units.len() >= UNITS_MAX {
+                units.retain(|_, got| got.is_err());
+            }
+            units.insert(asked.clone(), got);
+        });
+    }
+}
+
+/// What systemd asks for.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Asked {
+    unit: String,
+    name: String,
+}
+
+/// Answers systemd on this socket for as long as the agent runs.
+pub(super) async fn serve(socket: PathBuf, node: Arc<Node>, units: Units) {
+    let listener = loop {
+        match bind(&socket) {
+            Ok(listener) => break listener,
+            Err(error) => {
+                warn!("units get no secrets: cannot listen on {}: {error}", socket.display())
+            }
+        }
+        sleep(10 * REST).await;
+    };
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => drop(tokio::spawn(answer(stream, node.clone(), units.clone()))),
+            Err(_) => sleep(REST).await,
+        }
+    }
+}
+
+fn bind(socket: &File) -> io::Result<UnixListener> {
+    match fs::remove_file(socket) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let listener = UnixListener::bind(socket)?;
+    fs::set_permissions(socket, Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+/// Gives a unit its secret as soon as this node has it. systemd takes no answer for an empty secret, so until then
+/// the unit waits, and fails to start after its own bound.
+async fn answer(mut stream: UnixStream, node: Arc<Node>, units: Units) {
+    let own = rustix::process::geteuid().as_raw();
+    let is_root = stream.peer_cred().is_ok_and(|peer| [0, own].contains(&peer.uid()));
+    let Some(asked) = Asked::of(&stream).filter(|_| is_root) else {
+        warn!("somebody who is not systemd asked for the secret of a unit");
+        return;
+    };
+    let Asked { unit, name } = &asked;
+    let mut told = None;
+    loop {
+        match asked.look_up(&node).await {
+            Ok((secret, stamp)) => {
+                units.note(&asked, Ok(stamp));
+                info!("{unit} gets {CREDENTIALS}{name}");
+                let _ = stream.write_all(secret.as_bytes()).await;
+                return;
+            }
+            Err(why) if told.as_ref() == Some(&why) => {}
+            Err(why) => {
+                warn!("{unit} waits for {CREDENTIALS}{name}: {why}");
+                units.note(&asked, Err(why.clone()));
+                told = Some(why);
+            }
+        }
+        sleep(LOOK_EVERY).await;
+        // systemd says at once that it will say nothing, so only what it can read tells whether it is there.
+        if stream.ready(Interest::WRITABLE).await.is_ok_and(|ready| ready.is_write_closed()) {
+            return units.0.send_modify(|units| drop(units.remove(&asked)));
+        }
+    }
+}
+
+impl Asked {
+    /// What the address of the caller says, which systemd binds for that.
+    fn of(stream: &UnixStream) -> Option<Self> {
+        let address = SocketAddrUnix::try_from(getpeername(stream).ok()??).ok()?;
+        Self::read(std::str::from_utf8(address.abstract_name()?).ok()?)
+    }
+
+    /// Reads `RANDOM/unit/UNIT/NAME`.
+    fn read(address: &str) -> Option<Self> {
+        let mut parts = address.split('/').skip(1);
+        let (kind, unit, name) = (parts.next()?, parts.next()?, parts.next()?);
+        let is_whole = kind == "unit" && parts.next().is_none();
+        is_whole.then(|| Self { unit: unit.to_owned(), name: name.to_owned() })
+    }
+
+    fn path(&self) -> String {
+        format!("{CREDENTIALS}{}", self.name)
+    }
+
+    /// The secret with the stamp of its document, or why the unit does not get it now.
+    async fn look_up(&self, node: &Node) -> Result<(String, Stamp), String> {
+        let membership = node.membership().ok_or("this node is in no Data Center")?;
+        let path = Path::setting(&self.path()).map_err(|error| error.to_string())?;
+        let (roster, me, unit) = (membership.roster(), membership.me, self.unit.clone());
+        let look = move |replica: &Replica| {
+            let document = replica.document(&path).filter(|document| document.exists());
+            let document = document.ok_or("there is no such document")?;
+            let fields =
+                for_node(&path, document, &roster, &me).ok_or("it is not for this node")?;
+            let units = fields.get("units").and_then(Value::as_array);
+            if units.is_some_and(|units| !units.iter().any(|named| named.as_str() == Some(&unit))) {
+                return Err("it is for other units".to_owned());
+            }
+            let sheet = Sheet::of(replica, &path, &roster, true)?.ok_or("it has no value")?;
+            let fields = sheet.whole.unwrap_or(sheet.open);
+            let value = fields.get("value").and_then(Value::as_str);
+            Ok((value.ok_or("it has no value")?.to_owned(), sheet.stamp))
+        };
+        read(&membership, look).await.ok_or("the agent stops")?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_of_systemd_names_the_unit_and_the_credential() {
+        let asked = |unit: &str, name: &str| Some(Asked { unit: unit.into(), name: name.into() });
+        assert_eq!(Asked::read("adf9d86b6eda275e/unit/app.service/db"), asked("app.service", "db"));
+        for other in ["", "x/unit/app.service", "x/user/app.service/db", "x/unit/a/b/c"] {
+            assert_eq!(Asked::read(other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! What is to be looked at next, and the look at the settings.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::time::Duration;
+
+use peerage_crdt::{Path, Replica, SignedChange};
+use peerage_model::settings::typed;
+use peerage_node::feed::{Feed, Next};
+use peerage_node::membership::Membership;
+use peerage_node::replica::WriteFailure;
+use serde::de::DeserializeOwned;
+use tokio::time::sleep;
+
+use super::sheet::Sheet;
+
+/// How many documents are looked at in one go: meanwhile the agent does nothing else.
+pub(super) const BATCH_MAX: usize = 16;
+
+/// How long a look waits where the disk did not take a write of this node.
+pub(super) const LOOK_AGAIN: Duration = Duration::from_secs(10);
+
+/// What is to be looked at next.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Due {
+    /// Whether all documents are: some changes may have been missed.
+    pub(super) all: bool,
+    pub(super) paths: BTreeSet<Path>,
+}
+
+impl Due {
+    pub(super) fn take(&mut self, next: Next<SignedChange>) {
+        match next {
+            Next::Thing(numbered) => drop(self.paths.insert(numbered.thing.path.clone())),
+            Next::Gap(_) => self.all = true,
+        }
+    }
+
+    /// Takes all changes after the count `at`, as [`Feed::catch_up`].
+    pub(super) fn catch_up(&mut self, feed: &Feed<SignedChange>, at: &mut u64) {
+        self.all |= !feed.catch_up(at, |change| self.paths.extend([change.path.clone()]));
+    }
+
+    /// Whether a document may have changed whose path begins with the name of this section.
+    pub(super) fn touches(&self, section: &str) -> bool {
+        let mut from = self.paths.range::<str, _>((Bound::Included(section), Bound::Unbounded));
+        self.all || from.next().is_some_and(|path| path.begins_with(section))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        !self.all && self.paths.is_empty()
+    }
+}
+
+/// Looks at the replica, also where the disk did not take a write of this node just now; `None` where the
+/// replica stops.
+pub(super) async fn read<T: Send + 'static>(
+    membership: &Membership,
+    query: impl Fn(&Replica) -> T + Clone + Send + 'static,
+) -> Option<T> {
+    loop {
+        match membership.replica.read(query.clone()).await {
+            Ok(seen) => return Some(seen),
+            Err(WriteFailure::Disk(_)) => sleep(LOOK_AGAIN).await,
+            Err(_) => return None,
+        }
+    }
+}
+
+/// A document as a type of the rules, with its secrets open.
+pub(super) async fn opened<T: DeserializeOwned>(
+    membership: &Membership,
+    path: &Path,
+) -> Result<T, String> {
+    let (roster, at) = (membership.roster(), path.clone());
+    let sheet = read(membership, move |replica| Sheet::of(replica, &at, &roster, true)).await;
+    let sheet = sheet.ok_or("the agent stops")??.ok_or("there is no such document")?;
+    typed(path.as_str(), sheet.whole.unwrap_or(sheet.open))
+}

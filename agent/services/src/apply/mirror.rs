@@ -1,0 +1,350 @@
+//! The mirror: a folder of this host in which each document stands as files, for programs that ask nobody.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use peerage_crdt::{Path, Replica, Stamp};
+use peerage_host::config::MirrorConfig;
+use peerage_model::access::{Grant, Grantee, OwnRole, Policy};
+use peerage_node::membership::Membership;
+use peerage_node::node::Node;
+use peerage_node::replica::Views;
+use peerage_types::id::{GrantId, NodeId};
+use peerage_types::notice::{NoticeKind, State};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout, timeout_at};
+
+use super::due::{BATCH_MAX, Due, LOOK_AGAIN, read};
+use super::folder::Folder;
+use super::readers::Readers;
+use super::sheet::Sheet;
+use crate::access::Rights;
+
+/// For how long changes gather, so that many that come at once are one for whoever watches a file.
+const GATHER: Duration = Duration::from_millis(10);
+
+/// From when on people are told that the disk does not answer.
+const SLOW: Duration = Duration::from_secs(30);
+
+/// How long others wait for files at most.
+const REACH_MAX: Duration = Duration::from_secs(10);
+
+/// What the mirror shows of one document.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Shown {
+    /// Its file, without the ending that tells the form.
+    pub(super) file: PathBuf,
+    /// The stamp of the document as the files say it; `None` where there are none.
+    pub(super) stamp: Option<Stamp>,
+    /// Why the files do not say what this node holds.
+    pub(super) why: Option<String>,
+}
+
+/// How many documents the mirror shows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Those whose files say what this node holds.
+    pub current: usize,
+    /// Those whose files do not.
+    pub failed: usize,
+}
+
+/// The mirror. Cheap to clone; clones share it.
+#[derive(Debug, Clone)]
+pub(super) struct Mirror {
+    place: Arc<MirrorConfig>,
+    /// Once it is claimed. It is held for as long as the disk takes, and only where nobody waits for that.
+    folder: Arc<Mutex<Option<Folder>>>,
+    standing: Arc<Mutex<Standing>>,
+    /// Told each time after the files were brought up to date.
+    rounds: watch::Sender<()>,
+}
+
+/// What the files say.
+#[derive(Debug, Default)]
+struct Standing {
+    shown: BTreeMap<Path, Stamp>,
+    /// Why the files of some documents do not say what this node holds.
+    failed: BTreeMap<Path, Arc<str>>,
+    /// Why files are left of documents that are gone.
+    unswept: Option<Arc<str>>,
+}
+
+impl Standing {
+    fn take(&mut self, path: Path, outcome: Outcome) {
+        match outcome {
+            Ok(stamp) => {
+                self.failed.remove(&path);
+                match stamp {
+                    Some(stamp) => drop(self.shown.insert(path, stamp)),
+                    None => drop(self.shown.remove(&path)),
+                }
+            }
+            Err(why) => drop(self.failed.insert(path, why)),
+        }
+    }
+}
+
+/// What became of the files of a document: the stamp that they say, or why they are as they were.
+type Outcome = Result<Option<Stamp>, Arc<str>>;
+
+impl Mirror {
+    /// The mirror at this place. It shows nothing until it is [kept](Self::keep).
+    pub(super) fn new(place: MirrorConfig) -> Self {
+        let (rounds, _) = watch::channel(());
+        Self { place: Arc::new(place), folder: Arc::default(), standing: Arc::default(), rounds }
+    }
+
+    /// What it shows of a document.
+    pub(super) fn shown(&self, path: &Path) -> Shown {
+        let standing = self.standing();
+        let (stamp, why) = (standing.shown.get(path), standing.failed.get(path));
+        Shown {
+            file: self.place.folder.join(path.as_str()),
+            stamp: stamp.copied(),
+            why: why.map(|why| why.to_string()),
+        }
+    }
+
+    /// Waits until the files say these documents as they were at these stamps, or later; `None` is one that is
+    /// gone. It does not wait long for a disk that does not answer, and not for files that cannot be written.
+    pub(super) async fn reach(&self, wanted: &BTreeMap<Path, Option<Stamp>>) {
+        let mut rounds = self.rounds.subscribe();
+        let is_reached = || {
+            let standing = self.standing();
+            wanted.iter().all(|(path, stamp)| {
+                let shown = standing.shown.get(path);
+                standing.failed.contains_key(path)
+                    || stamp.as_ref().map_or(shown.is_none(), |stamp| shown >= Some(stamp))
+            })
+        };
+        let reaching = async { while !is_reached() && rounds.changed().await.is_ok() {} };
+        let _ = timeout(REACH_MAX, reaching).await;
+    }
+
+    /// How many documents it shows.
+    pub(super) fn counts(&self) -> Counts {
+        let standing = self.standing();
+        let is_current = |path: &&Path| !standing.failed.contains_key(*path);
+        let current = standing.shown.keys().filter(is_current).count();
+        Counts { current, failed: standing.failed.len() }
+    }
+
+    /// Keeps the folder as the settings are. A node that leaves its Data Center keeps the last files until it
+    /// is in another one: its programs may need them.
+    pub(super) async fn keep(self, node: Arc<Node>, rights: Rights) {
+        let mut memberships = node.memberships();
+        loop {
+            let membership = memberships.borrow_and_update().clone();
+            let following = async {
+                if let Some(membership) = &membership {
+                    self.follow(&node, &rights, membership).await;
+                }
+                pending::<()>().await;
+            };
+            tokio::select! {
+                () = following => {}
+                changed = memberships.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
+    /// Follows the settings of one Data Center, until its end.
+    async fn follow(&self, node: &Node, rights: &Rights, membership: &Membership) {
+        let (feed, mut views) = (node.changes(), membership.replica.views());
+        let Ok(mut changes) = feed.follow(Some(&feed.latest()), true) else { return };
+        let mut look_again = interval(LOOK_AGAIN);
+        look_again.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut seen = policy(rights, membership);
+        let mut due = Due { all: true, ..Due::default() };
+        loop {
+            let catching_up = self.catch_up(std::mem::take(&mut due), rights, membership);
+            tokio::pin!(catching_up);
+            let done = match timeout(SLOW, &mut catching_up).await {
+                Ok(done) => done,
+                Err(_) => {
+                    let message = "programs wait for what is set: a disk does not answer";
+                    let hint = "look at the disks of the folders that `mirror` and `data_dir` name";
+                    node.notices().set(NoticeKind::Mirror, Some(State::new(message, hint)));
+                    catching_up.await
+                }
+            };
+            let Some(is_lost) = done else { return };
+            self.rounds.send_replace(());
+            node.notices().set(NoticeKind::Mirror, self.trouble());
+            due.all = is_lost;
+            if !is_lost {
+                tokio::select! {
+                    next = changes.next.recv() => match next {
+                        Some(next) => due.take(next),
+                        None => return,
+                    },
+                    changed = views.changed() => if changed.is_err() { return },
+                    _ = look_again.tick() => {
+                        let standing = self.standing();
+                        due.all |= standing.unswept.is_some();
+                        due.paths.extend(standing.failed.keys().cloned());
+                    }
+                }
+            }
+            let until = Instant::now() + GATHER;
+            while let Ok(Some(next)) = timeout_at(until, changes.next.recv()).await {
+                due.take(next);
+            }
+            let now = policy(rights, membership);
+            due.all |= changes_files(&now, &seen);
+            seen = now;
+        }
+    }
+
+    /// Writes what is due. Answers with whether all files have to be written once more, since somebody took
+    /// the folder away; `None` where the replica stops.
+    async fn catch_up(&self, due: Due, rights: &Rights, membership: &Membership) -> Option<bool> {
+        let Due { all, mut paths } = due;
+        let mut known = None;
+        if all {
+            let stored = |replica: &Replica| {
+                replica.documents("").map(|(path, _)| path.clone()).collect::<BTreeSet<_>>()
+            };
+            paths = read(membership, stored).await?;
+            known = Some(paths.clone());
+        }
+        let (paths, secrets, mut is_new) = (Vec::from_iter(paths), self.place.secrets, false);
+        for (nth, batch) in paths.chunks(BATCH_MAX).enumerate() {
+            let (batch, roster) = (batch.to_vec(), membership.roster());
+            let look = move |replica: &Replica| {
+                let look = |path: &Path| (path.clone(), Sheet::of(replica, path, &roster, secrets));
+                batch.iter().map(look).collect::<Vec<_>>()
+            };
+            let (look, policy) = (read(membership, look).await?, policy(rights, membership));
+            let paths: Vec<Path> = look.iter().map(|(path, _)| path.clone()).collect();
+            let put = move |folder: &mut Folder| {
+                let put = |(path, sheet): (Path, Result<Option<Sheet>, String>)| {
+                    let outcome = put(folder, &path, sheet, Readers::of(&policy, &path));
+                    (path, outcome.map_err(Arc::from))
+                };
+                Ok(look.into_iter().map(put).collect::<Vec<(Path, Outcome)>>())
+            };
+            let outcomes = match self.with_folder(put).await {
+                Ok((outcomes, was_made)) => {
+                    // A folder that is made at the start of a look at all documents lacks nothing.
+                    is_new |= was_made && (nth > 0 || !all);
+                    outcomes
+                }
+                Err(why) => paths.into_iter().map(|path| (path, Err(why.clone()))).collect(),
+            };
+            let mut standing = self.standing();
+            outcomes.into_iter().for_each(|(path, outcome)| standing.take(path, outcome));
+        }
+        if paths.is_empty() && !all {
+            // Nobody has looked yet whether the folder is still there.
+            is_new |= self.with_folder(|_| Ok(())).await.map_or(true, |((), was_made)| was_made);
+        }
+        if let Some(known) = known {
+            {
+                let mut standing = self.standing();
+                standing.shown.retain(|path, _| known.contains(path));
+                standing.failed.retain(|path, _| known.contains(path));
+            }
+            // After the new files are there, so that no folder is opened for a moment that is to be closed.
+            let swept = self.with_folder(move |folder| folder.sweep(&known)).await;
+            is_new |= matches!(swept, Ok((_, true)));
+            self.standing().unswept = swept.err();
+        }
+        Some(is_new)
+    }
+
+    /// Does something with the folder where the agent's own thread does not wait for the disk. Answers also
+    /// with whether the folder was claimed for that.
+    async fn with_folder<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Folder) -> io::Result<T> + Send + 'static,
+    ) -> Result<(T, bool), Arc<str>> {
+        let (place, folder) = (self.place.clone(), self.folder.clone());
+        let done = spawn_blocking(move || {
+            let mut folder = folder.lock().unwrap_or_else(PoisonError::into_inner);
+            let is_new = !folder.as_ref().is_some_and(Folder::is_there);
+            let claimed = match folder.take().filter(Folder::is_there) {
+                Some(claimed) => claimed,
+                None => Folder::claim(&place.folder, place.secrets)?,
+            };
+            Ok((work(folder.insert(claimed))?, is_new))
+        });
+        match done.await {
+            Ok(done) => done.map_err(|error: io::Error| error.to_string().into()),
+            Err(_) => Err("the agent stops".into()),
+        }
+    }
+
+    /// What a person should know, if anything does not hold. It names no document: it is told to people who
+    /// may not read all of them.
+    fn trouble(&self) -> Option<State> {
+        let standing = self.standing();
+        let why = standing.failed.values().next().or(standing.unswept.as_ref())?;
+        let message = match standing.failed.len() {
+            0 => format!(
+                "the folder in which programs find the settings is not as it should be: {why}"
+            ),
+            1 => format!("the files of 1 document do not say what is set: {why}"),
+            count => format!("the files of {count} documents do not say what is set: {why}"),
+        };
+        let hint = "programs on this node go on with the last that was good, and the agent tries again; \
+                    `peerage settings status PATH` tells of one document";
+        Some(State::new(message, hint))
+    }
+
+    fn standing(&self) -> MutexGuard<'_, Standing> {
+        self.standing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Makes the files of a document say what holds. First it takes them away from those who may not read them any
+/// more, whatever comes after that.
+fn put(
+    folder: &mut Folder,
+    path: &Path,
+    sheet: Result<Option<Sheet>, String>,
+    readers: Readers,
+) -> Result<Option<Stamp>, String> {
+    if !matches!(sheet, Ok(None)) {
+        folder.close(path, readers).map_err(|error| error.to_string())?;
+    }
+    let sheet = sheet?;
+    folder.put(path, sheet.as_ref(), readers).map_err(|error| error.to_string())?;
+    Ok(sheet.map(|sheet| sheet.stamp))
+}
+
+/// Who may do what in this Data Center, also while the node leaves it.
+fn policy(rights: &Rights, membership: &Membership) -> Policy {
+    let Views { roster, access, .. } = membership.replica.views().borrow().clone();
+    Policy { roster, access, ..rights.policy() }
+}
+
+/// Whether files may change though no document does: other names of nodes, or other rights of the users of
+/// this host.
+fn changes_files(now: &Policy, before: &Policy) -> bool {
+    let has_new_roster = !Arc::ptr_eq(&now.roster, &before.roster);
+    // After this node has returned, all views are new, and documents may be gone that no change names.
+    (has_new_roster && !Arc::ptr_eq(&now.access, &before.access))
+        || now.host != before.host
+        || deciding(now) != deciding(before)
+        || (has_new_roster && names(now) != names(before))
+}
+
+/// What decides on the rights of the users of hosts.
+fn deciding(policy: &Policy) -> (Vec<Option<GrantId>>, Vec<Grantee>, Vec<&OwnRole>) {
+    let access = &policy.access;
+    let is_local = |grant: &&Grant| matches!(grant.to, Grantee::Local(..));
+    let holding = access.grants().filter(is_local).filter(|grant| grant.holds_at(policy.now_ms));
+    let defaults = access.defaults_of(policy.me).map(|grant| grant.to);
+    (holding.map(|grant| grant.id).collect(), defaults.collect(), access.own_roles().collect())
+}
+
+fn names(policy: &Policy) -> Vec<(NodeId, &str)> {
+    policy.roster.all().map(|member| (member.id, member.name.as_str())).collect()
+}

@@ -1,0 +1,215 @@
+//! The settings where the programs of this host find them.
+//!
+//! What is used here follows the state of the settings, not single changes: whatever was missed, while the
+//! agent was down or a disk was full, is made good by the next look. What cannot be done is tried again, the
+//! last that was good stays until then, and [`Programs::uses`] tells of each document what holds here, and why.
+
+mod consumer;
+mod consumers;
+mod courier;
+mod credentials;
+mod due;
+mod folder;
+mod ground;
+mod hook;
+mod mirror;
+mod notifier;
+mod readers;
+mod records;
+mod rendering;
+mod routes;
+mod section;
+mod sheet;
+mod standing;
+mod storage;
+mod template;
+
+use std::future::pending;
+use std::path::{Path as File, PathBuf};
+use std::sync::Arc;
+
+use peerage_api::effects::{TestTarget, Use};
+use peerage_crdt::{Path, Stamp};
+use peerage_helper::Hands;
+use peerage_host::config::MirrorConfig;
+use peerage_mesh::Message;
+use peerage_model::metrics;
+use peerage_model::notify::{EventId, Letter, Notification, Severity};
+use peerage_node::node::Node;
+use tokio::sync::{Notify, mpsc, watch};
+
+use self::consumers::Consumers;
+use self::courier::{Courier, within};
+use self::mirror::Mirror;
+use self::notifier::{Notifier, Shown};
+use self::records::Records;
+use self::standing::Standing;
+use crate::access::Rights;
+use crate::outside::Outside;
+
+pub use self::consumers::ConsumerCounts;
+pub use self::courier::Meter;
+pub use self::mirror::Counts;
+pub use self::notifier::NotifyCounts;
+pub use self::rendering::{RENDER, render_here};
+
+/// The folder in the agent's data folder that tells what each consumer has taken.
+const RECORDS: &str = "consumers";
+
+/// The folder there with the notifications that wait for their targets.
+const OUTBOXES: &str = "notifications";
+
+/// All that brings the settings to programs of this host. Cheap to clone; clones share it.
+#[derive(Clone)]
+pub struct Programs {
+    /// The folder of files; `None` where it is turned off.
+    mirror: Option<Mirror>,
+    consumers: Consumers,
+    /// The socket on which systemd gets secrets for units; `None` where it gets none.
+    credentials: Option<PathBuf>,
+    hands: Hands,
+    outboxes: Records,
+    notifications: watch::Sender<Shown>,
+    /// The ways to the targets, while the node is in a Data Center.
+    courier: watch::Sender<Option<Courier>>,
+}
+
+impl Programs {
+    /// What the configuration and the settings ask for, with these hands and this folder of the agent's data.
+    /// Nothing is done until it is [kept](Self::keep).
+    pub fn new(
+        mirror: Option<MirrorConfig>,
+        credentials: Option<PathBuf>,
+        hands: Hands,
+        data: &File,
+    ) -> Self {
+        let mirror = mirror.map(Mirror::new);
+        let consumers = Consumers::new(&data.join(RECORDS), mirror.clone());
+        let outboxes = Records::new(data.join(OUTBOXES));
+        let (notifications, courier) = Default::default();
+        Self { mirror, consumers, credentials, hands, outboxes, notifications, courier }
+    }
+
+    /// Brings the settings to the programs from now on. `dispatches` is what members say of notifications.
+    pub fn keep(
+        &self,
+        node: &Arc<Node>,
+        rights: &Rights,
+        meter: Meter,
+        dispatches: mpsc::Receiver<Message>,
+    ) {
+        if let Some(mirror) = self.mirror.clone() {
+            tokio::spawn(mirror.keep(node.clone(), rights.clone()));
+        }
+        if let Some(socket) = self.credentials.clone() {
+            tokio::spawn(credentials::serve(socket, node.clone(), self.consumers.units.clone()));
+        }
+        tokio::spawn(self.clone().follow(node.clone(), meter, dispatches));
+    }
+
+    /// Runs the consumers and the notifications, in each Data Center that the node is in.
+    async fn follow(self, node: Arc<Node>, meter: Meter, mut dispatches: mpsc::Receiver<Message>) {
+        let (mut memberships, outside, mut from) = (node.memberships(), Outside::default(), None);
+        loop {
+            let courier = memberships.borrow_and_update().clone().map(|membership| Courier {
+                membership,
+                hands: self.hands.clone(),
+                outside: outside.clone(),
+                meter: meter.clone(),
+            });
+            self.courier.send_replace(courier.clone());
+            let following = async {
+                if let Some(courier) = courier {
+                    let (outboxes, shown) = (self.outboxes.clone(), self.notifications.clone());
+                    let notifier = Notifier::new(node.clone(), courier.clone(), outboxes, shown);
+                    let routes = Notify::new();
+                    tokio::join!(
+                        self.consumers.follow(&node, courier, &routes),
+                        notifier.run(from, &routes, &mut dispatches),
+                    );
+                }
+                pending().await
+            };
+            let changed = tokio::select! {
+                never = following => never,
+                changed = memberships.changed() => changed,
+            };
+            self.consumers.clear();
+            // One Data Center is not told what happened before this node was in it.
+            from = Some(node.happenings().latest());
+            if changed.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Sends the metrics, or a notification that names who asked for it, to a target now.
+    ///
+    /// # Errors
+    /// Why the target did not take it, in words.
+    pub async fn test(&self, target: &Path, who: &str, at_ms: u64) -> Result<(), String> {
+        let courier = self.courier.borrow().clone().ok_or("this node is in no Data Center")?;
+        if target.begins_with(metrics::SECTION) {
+            return within(TestTarget::PATIENCE, courier.report(target)).await;
+        }
+        let roster = courier.membership.roster();
+        let witness = roster.name_of(&courier.membership.me);
+        let notification = Notification {
+            id: EventId::NONE,
+            at_ms,
+            severity: Severity::Info,
+            kind: "test".to_owned(),
+            node: witness.clone(),
+            path: target.to_string(),
+            message: format!("{who} sent this test to {target}"),
+        };
+        let letter = Letter { datacenter: roster.datacenter_name.clone(), witness, notification };
+        courier.deliver(target, &[letter]).await.failure.map_or(Ok(()), Err)
+    }
+
+    /// What gives a document to programs. This node holds it with this stamp; it does not exist where it was
+    /// removed.
+    pub fn uses(&self, path: &Path, stamp: Option<Stamp>, exists: bool) -> Vec<Use> {
+        // A document that is gone, and whose files are gone, too, is used by nobody.
+        let shown = self.mirror.as_ref().map(|mirror| mirror.shown(path));
+        let shown = shown.filter(|shown| exists || shown.stamp.is_some()).map(|shown| Use {
+            by: "mirror".to_owned(),
+            at: shown.file.display().to_string(),
+            stamp: shown.stamp.map(|stamp| stamp.to_string()),
+            why: shown.why,
+        });
+        let given = self.consumers.of(path).into_iter().filter_map(|(own, consumer)| {
+            let why = match consumer.stands() {
+                Standing::Off(why) => Some(why.filter(|_| exists)?),
+                Standing::Done(latest) if stamp <= consumer.knows(path, latest) => None,
+                Standing::Done(_) | Standing::Due => Some("it is about to be done".to_owned()),
+                Standing::AtWork => Some("it is being done".to_owned()),
+                Standing::Failed(why) => Some(why.to_string()),
+            };
+            let stamp = stamp.filter(|_| why.is_none()).map(|stamp| stamp.to_string());
+            Some(Use { by: own.to_string(), at: consumer.place(), stamp, why })
+        });
+        let notified = self.notifications.borrow().uses.get(path).cloned();
+        shown
+            .into_iter()
+            .chain(given.filter(|one| exists || one.why.is_some()))
+            .chain(notified)
+            .chain(self.consumers.units.uses(path, stamp))
+            .collect()
+    }
+
+    /// How many documents stand in the folder of files; `None` where it is turned off.
+    pub fn mirror_counts(&self) -> Option<Counts> {
+        self.mirror.as_ref().map(Mirror::counts)
+    }
+
+    /// How the notifications of this node stand.
+    pub fn notify_counts(&self) -> NotifyCounts {
+        self.notifications.borrow().counts
+    }
+
+    /// How the consumers of this node stand.
+    pub fn consumer_counts(&self) -> ConsumerCounts {
+        self.consumers.counts()
+    }
+}

@@ -1,0 +1,139 @@
+//! What each consumer has taken, kept over restarts of the agent: so that one that has nothing new to do is left
+//! alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use data_encoding::HEXLOWER;
+use peerage_crdt::Path;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use sha2::{Digest as _, Sha256};
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+/// The hash of these texts.
+pub(super) fn digest<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
+    let mut hash = Sha256::new();
+    for text in texts {
+        hash.update((text.len() as u64).to_le_bytes());
+        hash.update(text);
+    }
+    HEXLOWER.encode(&hash.finalize())
+}
+
+/// A folder with a file for each consumer. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(super) struct Records {
+    folder: Arc<PathBuf>,
+    /// The records that the disk did not take, by their files. Without them a full disk would repeat commands.
+    unsaved: Arc<Mutex<BTreeMap<PathBuf, Arc<[u8]>>>>,
+}
+
+impl Records {
+    /// The records in this folder, which is made with the first of them.
+    pub(super) fn new(folder: PathBuf) -> Self {
+        Self { folder: Arc::new(folder), unsaved: Arc::default() }
+    }
+
+    /// What a consumer took last; `None` where that is not known, and then it is given all.
+    pub(super) async fn of<T: DeserializeOwned + Send + 'static>(
+        &self,
+        consumer: &Path,
+    ) -> Option<T> {
+        let file = self.file(consumer);
+        if let Some(text) = self.unsaved().get(&file) {
+            return serde_json::from_slice(text).ok();
+        }
+        spawn_blocking(move || serde_json::from_slice(&fs::read(file).ok()?).ok()).await.ok()?
+    }
+
+    /// Keeps what a consumer took.
+    pub(super) async fn keep(&self, consumer: &Path, taken: &impl Serialize) {
+        let (file, records) = (self.file(consumer), self.clone());
+        let text = Arc::<[u8]>::from(serde_json::to_vec(taken).unwrap_or_default());
+        self.unsaved().insert(file.clone(), text.clone());
+        self.change(move || {
+            let new = file.with_extension("new");
+            fs::create_dir_all(file.parent().unwrap_or(&file))?;
+            fs::write(&new, text)?;
+            fs::rename(new, &file)?;
+            records.unsaved().remove(&file);
+            Ok(())
+        })
+        .await;
+    }
+
+    /// Keeps that it is not known any more what a consumer took.
+    pub(super) async fn forget(&self, consumer: &Path) {
+        let file = self.file(consumer);
+        self.unsaved().remove(&file);
+        self.change(move || remove(&file)).await;
+    }
+
+    /// Forgets all consumers but these.
+    pub(super) async fn retain(&self, consumers: impl IntoIterator<Item = &Path>) {
+        let known: BTreeSet<_> =
+            consumers.into_iter().map(|consumer| self.file(consumer)).collect();
+        self.unsaved().retain(|file, _| known.contains(file));
+        let folder = self.folder.clone();
+        self.change(move || {
+            let entries = match fs::read_dir(&*folder) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+                entries => entries?,
+            };
+            for entry in entries {
+                let file = entry?.path();
+                // What has another ending is being written.
+                if file.extension().is_some_and(|ending| ending == "json") && !known.contains(&file)
+                {
+                    remove(&file)?;
+                }
+            }
+            Ok(())
+        })
+        .await;
+    }
+
+    async fn change(&self, change: impl FnOnce() -> io::Result<()> + Send + 'static) {
+        if let Ok(Err(error)) = spawn_blocking(change).await {
+            warn!(
+                "after a restart the agent will not know all that it has done: {}: {error}",
+                self.folder.display()
+            );
+        }
+    }
+
+    fn unsaved(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Arc<[u8]>>> {
+        self.unsaved.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The ids of hooks and templates have no `=`.
+    fn file(&self, consumer: &Path) -> PathBuf {
+        self.folder.join(consumer.as_str().replace('/', "=") + ".json")
+    }
+}
+
+fn remove(file: &std::path::Path) -> io::Result<()> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn what_the_disk_does_not_take_is_known_until_it_is_forgotten() {
+        let (records, hook) = (Records::new("/dev/null/none".into()), "hooks/a".parse().unwrap());
+        records.keep(&hook, &7).await;
+        assert_eq!(records.of(&hook).await, Some(7));
+        records.forget(&hook).await;
+        assert_eq!(records.of::<u8>(&hook).await, None);
+    }
+}

@@ -1,0 +1,340 @@
+//! How the text of a template becomes the text of a file. The language is that of Jinja, by the crate `minijinja`.
+//!
+//! A template finds the settings by two functions: `setting("storage/nas1")` is one document, and
+//! `settings("storage")` has all documents below a path, by what follows it. `members` are the nodes, and `node` is
+//! this one. What a template reads is known only while it is rendered, so it is rendered until all of that is there.
+//!
+//! Whoever may write settings writes templates, too, and one of them could take all memory or nest without end. So
+//! each is rendered by a process of its own, with bounds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read as _, Write};
+use std::process::Stdio;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use minijinja::syntax::SyntaxConfig;
+use minijinja::value::{Serde, Value};
+use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, context};
+use peerage_crdt::Path;
+use rustix::process::{Resource, Rlimit, setrlimit};
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use super::sheet::Fields;
+
+/// The first argument of the process that renders.
+pub const RENDER: &str = "@render";
+
+/// How many steps a template may take. One of 1,000 lines for each of 100 nodes takes a tenth of that.
+const STEPS_MAX: u64 = 10_000_000;
+
+/// How much memory the process may take, in bytes, and for how many seconds it may compute.
+const MEMORY_MAX: u64 = 128 * 1024 * 1024;
+const SECONDS_MAX: u64 = 3;
+
+/// How long the agent waits for it. On a busy host it computes for a part of that time.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// How long a file may be, in bytes.
+const FILE_BYTES_MAX: usize = 1024 * 1024;
+
+/// What a template reads: a document, or all documents below a path.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Need {
+    pub(super) path: String,
+    pub(super) is_below: bool,
+}
+
+impl Need {
+    /// Whether a document is among what is read.
+    pub(super) fn is_of(&self, path: &Path) -> bool {
+        match path.as_str().strip_prefix(&self.path) {
+            Some(rest) if self.is_below => rest.starts_with('/'),
+            rest => rest == Some(""),
+        }
+    }
+}
+
+/// A member as templates see it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Member {
+    pub(super) name: String,
+    pub(super) id: String,
+    /// Its addresses without their ports, the best first.
+    pub(super) addresses: Vec<String>,
+}
+
+/// A template with all that it is known to need.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Job {
+    /// The path of the template, for messages.
+    pub(super) name: String,
+    pub(super) text: String,
+    pub(super) needs: BTreeSet<Need>,
+    pub(super) documents: BTreeMap<String, Fields>,
+    pub(super) members: Vec<Member>,
+    pub(super) node: Option<Member>,
+    /// Whether some fields are secrets, which no message may quote.
+    pub(super) has_secrets: bool,
+}
+
+/// What became of it.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Rendered {
+    /// The text of the file, and what it was made of.
+    Text { text: String, needs: BTreeSet<Need> },
+    /// The template reads something else, too.
+    Needs(Need),
+    /// Something is wrong with it, or missing.
+    Wrong(String),
+}
+
+/// Renders a template in a process of its own.
+pub(super) async fn render(job: &Job) -> io::Result<Rendered> {
+    let mut child = Command::new("/proc/self/exe")
+        .arg(RENDER)
+        .env_clear()
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()?;
+    let request = serde_json::to_vec(job)?;
+    let mut stdin = child.stdin.take();
+    let exchange = async {
+        if let Some(stdin) = &mut stdin {
+            stdin.write_all(&request).await?;
+        }
+        drop(stdin);
+        child.wait_with_output().await
+    };
+    let wrong = |why: &str| Ok(Rendered::Wrong(why.to_owned()));
+    match timeout(PATIENCE, exchange).await {
+        Ok(Ok(ended)) if ended.status.success() => Ok(serde_json::from_slice(&ended.stdout)?),
+        Ok(Ok(_)) => wrong("it takes too much memory or time, or it is nested too deeply"),
+        Ok(Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
+            wrong("what it reads is too much for one file")
+        }
+        Ok(Err(error)) => Err(error),
+        Err(_) => wrong("it takes too much time"),
+    }
+}
+
+/// Renders the template that comes on the standard input, and prints what became of it.
+///
+/// # Errors
+/// It cannot be read, or this process cannot be given bounds.
+pub fn render_here() -> io::Result<()> {
+    for (resource, max) in
+        [(Resource::Data, MEMORY_MAX), (Resource::Cpu, SECONDS_MAX), (Resource::Core, 0)]
+    {
+        setrlimit(resource, Rlimit { current: Some(max), maximum: Some(max) })?;
+    }
+    let mut request = Vec::new();
+    io::stdin().read_to_end(&mut request)?;
+    let job: Job = serde_json::from_slice(&request)?;
+    io::stdout().write_all(&serde_json::to_vec(&rendered(job))?)
+}
+
+fn rendered(job: Job) -> Rendered {
+    let Job { name, text, needs, documents, members, node, has_secrets } = job;
+    let value = |(path, fields): (String, Fields)| (path, Value::from(Serde(&fields)));
+    let seen = Seen {
+        needs,
+        documents: documents.into_iter().map(value).collect(),
+        used: Mutex::default(),
+        missing: Mutex::default(),
+    };
+    let seen = Arc::new(seen);
+    let mut written = Bounded(Vec::new());
+    let context = context! { members => Serde(members), node => Serde(node) };
+    let done = environment(&seen).and_then(|environment| {
+        let template = environment.template_from_named_str(&name, &text)?;
+        template.render_captured_to(context, &mut written).map(drop)
+    });
+    if let Some(need) = lock(&seen.missing).take() {
+        return Rendered::Needs(need);
+    }
+    match done {
+        Err(error) if has_secrets => {
+            let line = error.line().unwrap_or_default();
+            Rendered::Wrong(format!(
+                "{} in line {line}; it gets secrets, so no more is told",
+                error.kind()
+            ))
+        }
+        Err(error) => Rendered::Wrong(in_words(&error)),
+        Ok(()) => {
+            let needs = std::mem::take(&mut *lock(&seen.used));
+            Rendered::Text { text: String::from_utf8_lossy(&written.0).into_owned(), needs }
+        }
+    }
+}
+
+fn environment(seen: &Arc<Seen>) -> Result<Environment<'static>, Error> {
+    let mut environment = Environment::new();
+    environment.set_undefined_behavior(UndefinedBehavior::SemiStrict);
+    environment.set_auto_escape_callback(|_| AutoEscape::None);
+    environment.set_fuel(Some(STEPS_MAX));
+    let mut syntax = SyntaxConfig::builder();
+    syntax.trim_blocks(true).lstrip_blocks(true).keep_trailing_newline(true);
+    environment.set_syntax(syntax.build()?);
+    let of_one = seen.clone();
+    environment.add_function("setting", move |path: &str| of_one.document(path));
+    let of_many = seen.clone();
+    environment.add_function("settings", move |path: &str| of_many.below(path));
+    Ok(environment)
+}
+
+/// An error with what led to it.
+fn in_words(error: &Error) -> String {
+    let mut words = error.to_string();
+    let mut cause = std::error::Error::source(error);
+    while let Some(error) = cause {
+        words = format!("{words}: {error}");
+        cause = error.source();
+    }
+    words
+}
+
+/// The settings as a template sees them.
+#[derive(Debug)]
+struct Seen {
+    /// What the documents are all of.
+    needs: BTreeSet<Need>,
+    documents: BTreeMap<String, Value>,
+    used: Mutex<BTreeSet<Need>>,
+    /// The first thing that the template needed and that is not there yet.
+    missing: Mutex<Option<Need>>,
+}
+
+impl Seen {
+    fn document(&self, path: &str) -> Result<Value, Error> {
+        let path = self.need(path, false)?;
+        self.documents
+            .get(&path)
+            .cloned()
+            .ok_or_else(|| wrong(format!("there is no document {path}")))
+    }
+
+    fn below(&self, path: &str) -> Result<Value, Error> {
+        let path = self.need(path.trim_end_matches('/'), true)?;
+        let below = self.documents.iter().filter_map(|(other, fields)| {
+            let rest = other.strip_prefix(&path)?.strip_prefix('/')?;
+            Some((rest.to_owned(), fields.clone()))
+        });
+        Ok(Value::from(below.collect::<BTreeMap<String, Value>>()))
+    }
+
+    fn need(&self, path: &str, is_below: bool) -> Result<String, Error> {
+        let path = Path::setting(path).map_err(|error| wrong(error.to_string()))?.to_string();
+        let need = Need { path: path.clone(), is_below };
+        if self.needs.contains(&need) {
+            lock(&self.used).insert(need);
+            return Ok(path);
+        }
+        lock(&self.missing).get_or_insert(need);
+        Err(wrong(format!("{path} is not read yet")))
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn wrong(words: String) -> Error {
+    Error::new(ErrorKind::InvalidOperation, words)
+}
+
+/// A text that does not grow without end.
+struct Bounded(Vec<u8>);
+
+impl Write for Bounded {
+    fn write(&mut self, more: &[u8]) -> io::Result<usize> {
+        if self.0.len() + more.len() > FILE_BYTES_MAX {
+            return Err(io::Error::other(format!(
+                "the file is longer than {FILE_BYTES_MAX} bytes"
+            )));
+        }
+        self.0.extend_from_slice(more);
+        Ok(more.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Renders with these documents, as a template does: until it has all that it needs.
+    fn with(
+        text: &str,
+        documents: &serde_json::Value,
+        has_secrets: bool,
+    ) -> Result<String, String> {
+        let all: BTreeMap<String, Fields> = serde_json::from_value(documents.clone()).unwrap();
+        let mut needs = BTreeSet::new();
+        loop {
+            let is_needed = |path: &str| {
+                let path = Path::setting(path).unwrap();
+                needs.iter().any(|need: &Need| need.is_of(&path))
+            };
+            let documents = all.iter().filter(|(path, _)| is_needed(path));
+            let job = Job {
+                name: "templates/web.html".into(),
+                text: text.into(),
+                documents: documents.map(|(path, fields)| (path.clone(), fields.clone())).collect(),
+                needs: needs.clone(),
+                members: Vec::new(),
+                node: None,
+                has_secrets,
+            };
+            match rendered(job) {
+                Rendered::Text { text, .. } => return Ok(text),
+                Rendered::Needs(need) => assert!(needs.insert(need), "it is asked for once"),
+                Rendered::Wrong(why) => return Err(why),
+            }
+        }
+    }
+
+    #[test]
+    fn a_template_reads_one_document_or_all_below_a_path() {
+        let documents = json!({
+            "app/a": {"port": 1, "tags": ["<x>", "y"]}, "app/b": {"port": 2}, "apple": {"port": 3},
+        });
+        let text = "{% for name, app in settings('app')|items %}\n{{ name }}={{ app.port }}\n{% endfor %}\n\
+                    {{ setting('app/a').tags|join(',') }} {{ setting('app/b').tags|default('none') }}\n";
+        assert_eq!(with(text, &documents, false).unwrap(), "a=1\nb=2\n<x>,y none\n");
+        let text = "{% if settings('none') %}a{% else %}b{% endif %}";
+        assert_eq!(with(text, &documents, false).unwrap(), "b");
+    }
+
+    #[test]
+    fn what_is_missing_is_named_with_its_line_but_for_secrets_and_nothing_runs_for_ever() {
+        let documents = json!({"app/a": {"port": 1, "password": "hunter2"}});
+        let wrong = |text: &str| with(text, &documents, false).unwrap_err();
+        let said = wrong("\n\n{{ setting('app/none').port }}");
+        assert!(said.contains("there is no document app/none") && said.contains(":3"), "{said}");
+        assert!(wrong("{{ setting('app/a').host }}").contains("undefined"));
+        assert!(wrong("{{ setting('@member/x') }}").contains("invalid operation"));
+        let endless =
+            "{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}";
+        assert!(wrong(endless).contains("fuel"), "{}", wrong(endless));
+        let long = "{% for a in range(2000) %}{{ 'x' * 1000 }}{% endfor %}";
+        assert!(wrong(long).contains("longer than"), "{}", wrong(long));
+
+        let leaking = "{{ setting(setting('app/a').password) }}";
+        assert!(wrong(leaking).contains("hunter2"));
+        let said = with(leaking, &documents, true).unwrap_err();
+        assert!(!said.contains("hunter2") && said.contains("line 1"), "{said}");
+    }
+}

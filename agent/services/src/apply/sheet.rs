@@ -1,0 +1,122 @@
+//! A document as its files say it.
+
+use std::collections::BTreeMap;
+
+use peerage_cluster::roster::Roster;
+use peerage_crdt::{Field, Path, Replica, Stamp};
+use peerage_model::settings::{by_own_schema, for_programs};
+use peerage_types::sealing::is_sealed;
+use serde_json::Value;
+
+/// The fields of a document.
+pub(super) type Fields = BTreeMap<String, Value>;
+
+/// A document as it holds on this node.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Sheet {
+    /// The stamp of its latest change.
+    pub(super) stamp: Stamp,
+    /// Its fields, without the secret ones.
+    pub(super) open: Fields,
+    /// Its fields with the secret ones, where it has some and they are wanted.
+    pub(super) whole: Option<Fields>,
+}
+
+impl Sheet {
+    /// The document at a path; `None` where there is none. `with_secrets` also opens its secrets.
+    ///
+    /// # Errors
+    /// Why no program may get it now, in words.
+    pub(super) fn of(
+        replica: &Replica,
+        path: &Path,
+        roster: &Roster,
+        with_secrets: bool,
+    ) -> Result<Option<Self>, String> {
+        let Some(document) = replica.document(path).filter(|document| document.exists()) else {
+            return Ok(None);
+        };
+        let Some(stamp) = document.stamp() else { return Ok(None) };
+        let mut whole = for_programs(path, document, roster);
+        if whole.is_empty() {
+            return Err(
+                "it does not fit its section, and no earlier state that does is known".into()
+            );
+        }
+        if !by_own_schema(replica, path, document).is_empty() {
+            return Err(
+                "it does not fit the schema above it: `peerage settings get` tells why".into()
+            );
+        }
+        let mut open = whole.clone();
+        open.retain(|_, value| !is_sealed(value));
+        if !with_secrets || open.len() == whole.len() {
+            return Ok(Some(Self { stamp, open, whole: None }));
+        }
+        for (name, value) in whole.iter_mut().filter(|(_, value)| is_sealed(value)) {
+            let field = Field::named(name).map_err(|error| error.to_string())?;
+            *value = replica.open(path, &field, value).map_err(|_| {
+                "this node cannot open a secret of it yet: a member brings the key".to_owned()
+            })?;
+        }
+        Ok(Some(Self { stamp, open, whole: Some(whole) }))
+    }
+}
+
+/// The fields as JSON.
+pub(super) fn json(fields: &Fields) -> Vec<u8> {
+    let mut text = serde_json::to_vec_pretty(fields).unwrap_or_default();
+    text.push(b'\n');
+    text
+}
+
+/// The fields as TOML, which knows no `null`: what is `null` is left out.
+pub(super) fn toml(fields: &Fields) -> Vec<u8> {
+    let table = fields.iter().filter_map(|(name, value)| Some((name.clone(), in_toml(value)?)));
+    toml::to_string(&table.collect::<toml::Table>()).unwrap_or_default().into_bytes()
+}
+
+fn in_toml(value: &Value) -> Option<toml::Value> {
+    Some(match value {
+        Value::Null => return None,
+        Value::Bool(is) => (*is).into(),
+        Value::String(text) => text.clone().into(),
+        Value::Number(number) => match (number.as_i64(), number.as_f64()) {
+            (Some(whole), _) => whole.into(),
+            // TOML has no larger whole numbers.
+            (None, Some(float)) if !number.is_u64() => float.into(),
+            _ => number.to_string().into(),
+        },
+        Value::Array(values) => values.iter().filter_map(in_toml).collect::<Vec<_>>().into(),
+        Value::Object(map) => {
+            let entries =
+                map.iter().filter_map(|(name, value)| Some((name.clone(), in_toml(value)?)));
+            toml::Value::Table(entries.collect())
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn both_forms_say_the_same_and_toml_leaves_out_what_it_has_no_word_for() {
+        let fields = json!({
+            "tags": [{"a": 1}, null, "x"], "port": 8007, "share": 0.5, "none": null,
+            "large": u64::MAX, "nested": {"b": {"c": true}}, "last": "line\nbreak",
+        });
+        let fields: Fields = serde_json::from_value(fields).unwrap();
+        let back: Fields = serde_json::from_slice(&json(&fields)).unwrap();
+        assert_eq!(back, fields);
+        let text = String::from_utf8(toml(&fields)).unwrap();
+        let table: toml::Table = text.parse().unwrap();
+        assert_eq!(table["port"].as_integer(), Some(8007), "{text}");
+        assert_eq!(table["large"].as_str(), Some("18446744073709551615"), "{text}");
+        assert_eq!(table["nested"]["b"]["c"].as_bool(), Some(true), "{text}");
+        assert_eq!(table["tags"].as_array().map(Vec::len), Some(2), "{text}");
+        assert_eq!((table.get("none"), table["last"].as_str()), (None, Some("line\nbreak")));
+    }
+}

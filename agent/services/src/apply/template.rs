@@ -1,0 +1,218 @@
+//! Templates: files of this host that are made out of the settings.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use peerage_cluster::roster;
+use peerage_crdt::{Path, Replica, Stamp};
+use peerage_model::hands::{NewFile, Request};
+use peerage_types::address::Address;
+use serde::Deserialize;
+
+use super::due::{BATCH_MAX, read};
+use super::ground::Ground;
+use super::records::digest;
+use super::rendering::{Job, Member, Need, Rendered, render};
+use super::sheet::{Fields, Sheet, json};
+
+/// How many documents a template may name one by one. Whoever needs more takes all below a path.
+const NEEDS_MAX: usize = 100;
+
+/// How much a template may read, in bytes as JSON.
+const READ_MAX: usize = 8 * 1024 * 1024;
+
+/// Who may read a file that names no mode, and one with secrets.
+const MODE: &str = "0644";
+const MODE_WITH_SECRETS: &str = "0600";
+
+/// A template, as its document says it.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub(super) struct Said {
+    text: String,
+    file: PathBuf,
+    mode: Option<String>,
+    owner: Option<String>,
+    group: Option<String>,
+    /// The documents whose secrets the text gets.
+    #[serde(default)]
+    secrets: BTreeSet<String>,
+    check: Option<String>,
+    reload: Option<String>,
+}
+
+/// A template at work.
+#[derive(Debug)]
+pub(super) struct Template {
+    said: Said,
+    /// What its file was made of last.
+    needs: Mutex<BTreeSet<Need>>,
+    has_failed: AtomicBool,
+}
+
+/// The documents that a template needs.
+type Documents = BTreeMap<String, Fields>;
+
+impl Template {
+    pub(super) fn new(said: Said) -> Self {
+        Self { said, needs: Mutex::default(), has_failed: false.into() }
+    }
+
+    /// Whether its file may change with a document.
+    pub(super) fn heeds(&self, path: &Path) -> bool {
+        self.needs().iter().any(|need| need.is_of(path))
+    }
+
+    /// Its file.
+    pub(super) fn place(&self) -> String {
+        self.said.file.display().to_string()
+    }
+
+    /// Makes the file say what holds now, and answers with the latest stamp that is in it.
+    pub(super) async fn give(&self, me: &Path, ground: &Ground) -> Result<Option<Stamp>, String> {
+        // After a failure it begins anew: what it read then may be too much, and not be needed any more.
+        let needs = if self.has_failed.swap(true, Relaxed) {
+            BTreeSet::new()
+        } else {
+            self.needs().clone()
+        };
+        let (text, latest) = self.text(me, needs, ground).await?;
+        self.has_failed.store(false, Relaxed);
+        let (said, has_secrets) = (&self.said, !self.said.secrets.is_empty());
+        let mode =
+            said.mode.as_deref().unwrap_or(if has_secrets { MODE_WITH_SECRETS } else { MODE });
+        let file = NewFile {
+            path: said.file.clone(),
+            text,
+            mode: u32::from_str_radix(mode, 8)
+                .map_err(|_| format!("{mode} is no mode of a file"))?,
+            owner: said.owner.clone(),
+            group: said.group.clone(),
+            has_secrets,
+            check: said.check.clone(),
+        };
+        let whole = serde_json::to_string(&file).map_err(|error| error.to_string())?;
+        let digest = digest([whole.as_str(), said.reload.as_deref().unwrap_or_default()]);
+        let last: Option<String> = ground.records.of(me).await;
+        let is_known = last.as_ref() == Some(&digest);
+        if is_known && !ground.hands.ask(&Request::Compare(file.clone())).await? {
+            return Ok(latest);
+        }
+        // If the agent ends before the reload is done, the next one does all of it again.
+        if last.is_some() {
+            ground.records.forget(me).await;
+        }
+        let written = ground.hands.verdict(&Request::Write(file)).await?;
+        if let (Err(_), Some(last)) = (&written, &last) {
+            // The file is as it was, so nothing is to be reloaded when the setting is taken back.
+            ground.records.keep(me, last).await;
+        }
+        let is_changed = written?;
+        // What was taken last is not known where something was cut off, perhaps before the reload.
+        if let Some(reload) = said.reload.as_ref().filter(|_| is_changed || last.is_none()) {
+            let (command, input, loads) = (reload.clone(), String::new(), Some(said.file.clone()));
+            ground.hands.ask(&Request::Run { command, input, has_secrets, loads }).await?;
+        }
+        ground.records.keep(me, &digest).await;
+        Ok(latest)
+    }
+
+    /// The text of the file, and the latest stamp of what it is made of.
+    async fn text(
+        &self,
+        me: &Path,
+        mut needs: BTreeSet<Need>,
+        ground: &Ground,
+    ) -> Result<(String, Option<Stamp>), String> {
+        let roster = ground.membership.roster();
+        let member = |member: &roster::Member| Member {
+            name: member.name.clone(),
+            id: member.id.to_string(),
+            addresses: member.addresses.iter().map(Address::host).collect(),
+        };
+        let mut members: Vec<_> = roster.current().map(member).collect();
+        members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        loop {
+            // A change that comes from now on makes it due again.
+            self.needs().extend(needs.iter().cloned());
+            // One at a time: each may read much.
+            let turn = ground.rendering.lock().await;
+            let (documents, latest) = self.look(&needs, ground).await?;
+            let job = Job {
+                name: me.to_string(),
+                text: self.said.text.clone(),
+                needs: needs.clone(),
+                documents,
+                members: members.clone(),
+                node: roster.member(&ground.membership.me).map(member),
+                has_secrets: !self.said.secrets.is_empty(),
+            };
+            let rendered = render(&job).await;
+            drop(turn);
+            match rendered.map_err(|error| format!("it cannot be rendered: {error}"))? {
+                Rendered::Text { text, needs } => {
+                    *self.needs() = needs;
+                    return Ok((text, latest));
+                }
+                Rendered::Wrong(why) => return Err(why),
+                Rendered::Needs(_) if needs.len() >= NEEDS_MAX => {
+                    return Err(format!(
+                        "it reads more than {NEEDS_MAX} documents one by one: `settings(\"storage\")` has all \
+                         below storage"
+                    ));
+                }
+                Rendered::Needs(need) => drop(needs.insert(need)),
+            }
+        }
+    }
+
+    /// Reads the documents, some at a time, since the agent does nothing else meanwhile. What changes between two
+    /// looks is due again.
+    async fn look(
+        &self,
+        needs: &BTreeSet<Need>,
+        ground: &Ground,
+    ) -> Result<(Documents, Option<Stamp>), String> {
+        let needs = needs.clone();
+        let named = move |replica: &Replica| {
+            let mut named = BTreeSet::new();
+            for need in &needs {
+                let below = replica.kept_documents(&need.path).map(|(path, _)| path);
+                named.extend(below.filter(|path| need.is_of(path)).cloned());
+            }
+            named
+        };
+        let named = read(&ground.membership, named).await.ok_or("the agent stops")?;
+        let (mut documents, mut latest, mut bytes) = (Documents::new(), None, 0);
+        for batch in Vec::from_iter(named).chunks(BATCH_MAX) {
+            let (batch, roster) = (batch.to_vec(), ground.membership.roster());
+            let secrets = self.said.secrets.clone();
+            let look = move |replica: &Replica| {
+                let look = |path: &Path| {
+                    let sheet = Sheet::of(replica, path, &roster, secrets.contains(path.as_str()));
+                    let stamp = replica.document(path).and_then(|document| document.stamp());
+                    (path.to_string(), stamp, sheet)
+                };
+                batch.iter().map(look).collect::<Vec<_>>()
+            };
+            for (path, stamp, sheet) in
+                read(&ground.membership, look).await.ok_or("the agent stops")?
+            {
+                latest = latest.max(stamp);
+                if let Some(sheet) = sheet.map_err(|why| format!("{path}: {why}"))? {
+                    bytes += json(&sheet.open).len();
+                    if bytes > READ_MAX {
+                        return Err(format!("it reads more than {READ_MAX} bytes of settings"));
+                    }
+                    documents.insert(path, sheet.whole.unwrap_or(sheet.open));
+                }
+            }
+        }
+        Ok((documents, latest))
+    }
+
+    fn needs(&self) -> MutexGuard<'_, BTreeSet<Need>> {
+        self.needs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,233 @@
+//! Registers accounts and gives them new keys.
+//!
+//! A key is in the settings before the CA hears of it. So any node can finish: it asks the CA which key counts.
+
+use std::time::Duration;
+
+use peerage_cluster::secrets::Sealer;
+use peerage_crdt::{Actor, Edit, Field, Path};
+use peerage_model::certs::{ACCOUNTS, Account, Errand, KeyType};
+use peerage_model::settings::is_secret;
+use peerage_node::replica::Acknowledged;
+use serde_json::Value;
+use tokio::time::{Instant, timeout};
+
+use super::{Office, x509};
+use crate::acme::{AccountKey, AcmeError, Binding, Client};
+
+/// How long a rollover waits for the receipts of the living members, and for open orders to end.
+const RECEIPTS_MAX: Duration = Duration::from_secs(10);
+const ORDERS_MAX: Duration = Duration::from_secs(90);
+
+/// Why work with a CA is not done.
+#[derive(Debug, thiserror::Error)]
+pub enum Unsettled {
+    /// The CA did not do it.
+    #[error(transparent)]
+    Ca(#[from] AcmeError),
+    /// The fleet could not do its part.
+    #[error("{0}")]
+    Here(String),
+}
+
+impl From<String> for Unsettled {
+    fn from(words: String) -> Self {
+        Self::Here(words)
+    }
+}
+
+impl From<Unsettled> for String {
+    fn from(error: Unsettled) -> Self {
+        error.to_string()
+    }
+}
+
+impl Office {
+    /// The key of an account.
+    pub async fn account_key(&self, name: &str, account: &Account) -> Result<AccountKey, String> {
+        AccountKey::read(&self.secret(&path(name), "key", account.key.as_ref()).await?)
+    }
+
+    /// A conversation with the CA of an account.
+    pub async fn client(&self, name: &str) -> Result<Client, Unsettled> {
+        let account = self.account(name)?;
+        Ok(self.client_with(&account, self.account_key(name, &account).await?).await?)
+    }
+
+    async fn client_with(&self, account: &Account, key: AccountKey) -> Result<Client, AcmeError> {
+        let session = self.outside.session(account.ca.as_deref());
+        let mut client = Client::open(session, &account.directory, key).await?;
+        client.account.clone_from(&account.url);
+        Ok(client)
+    }
+
+    /// Finishes the registration and the rollover of an account, unless the CA has asked for a pause.
+    pub async fn settle(&self, name: &str) -> Result<(), Unsettled> {
+        let _turn = self.settling.lock().await;
+        if self.account(name)?.is_unsettled()
+            && let Some((_, words)) = self.fleet().pause_of(name, Errand::Account)
+        {
+            return Err(format!("the CA is left alone for now: {words}").into());
+        }
+        let settled = self.finish(name).await;
+        if let Err(error) = &settled {
+            self.heed(name, Errand::Account, error).await?;
+        }
+        settled
+    }
+
+    /// Tells all nodes of the pause that the CA asks for in this error.
+    pub(super) async fn heed(
+        &self,
+        name: &str,
+        errand: Errand,
+        error: &Unsettled,
+    ) -> Result<(), String> {
+        let Unsettled::Ca(error) = error else { return Ok(()) };
+        let Some(wait) = error.pause() else { return Ok(()) };
+        let (name, words) = (name.to_owned(), error.to_string());
+        self.commit(move |_, fleet| Some(vec![fleet.pausing(&name, errand, wait, &words)?]))
+            .await
+            .map(drop)
+    }
+
+    async fn finish(&self, name: &str) -> Result<(), Unsettled> {
+        let account = self.account(name)?;
+        if account.key.is_none() {
+            self.amend(name, &account, [("key", Some(x509::generate(KeyType::P256)?))]).await?;
+        }
+        // The old key must not be registered anew if the CA has taken the new one.
+        if account.next_key.is_some() {
+            self.roll_over(name, &self.account(name)?).await?;
+        }
+        match self.account(name)? {
+            account if account.url.is_none() => self.register(name, &account).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Has an account registered anew after this error, if the CA does not know its key under its URL. The CA may have
+    /// lost it, or two sides of a partition wrote it.
+    pub(super) async fn repair(
+        &self,
+        name: &str,
+        account: &Account,
+        error: &AcmeError,
+    ) -> Result<(), String> {
+        if ["accountDoesNotExist", "malformed", "unauthorized"].iter().any(|it| error.is(it))
+            && let Ok(mut client) = self.client(name).await
+            && client.find_account().await.is_ok_and(|url| url != account.url)
+        {
+            return self.amend(name, account, [("url", None)]).await;
+        }
+        Ok(())
+    }
+
+    async fn register(&self, name: &str, account: &Account) -> Result<(), Unsettled> {
+        let mut client = self.client(name).await?;
+        if let (None, Some(terms)) = (&account.terms, &client.directory.meta.terms_of_service) {
+            let how = format!("`peerage acme account add {name} --agree-tos` agrees");
+            return Err(format!("nobody has agreed to the terms at {terms}: {how}").into());
+        }
+        let mut binding = None;
+        if let Some(id) = &account.eab_kid {
+            let key =
+                self.secret(&path(name), "eab-hmac-key", account.eab_hmac_key.as_ref()).await?;
+            binding = Some(Binding::new(id, &key)?);
+        }
+        let url = client.register(&account.contact, binding).await?;
+        Ok(self.amend(name, account, [("url", Some(url))]).await?)
+    }
+
+    async fn roll_over(&self, name: &str, account: &Account) -> Result<(), Unsettled> {
+        let key = self.secret(&path(name), "next-key", account.next_key.as_ref()).await?;
+        let mut new = self.client_with(account, AccountKey::read(&key)?).await?;
+        let changed = async {
+            if new.find_account().await?.is_some() {
+                return Ok(());
+            }
+            self.spread(name).await?;
+            let quiet = timeout(ORDERS_MAX, self.until(|fleet| !fleet.has_open_orders(name))).await;
+            quiet.map_err(|_| "orders of the account are still open".to_owned())?;
+            match self.client(name).await?.change_key(&new.key).await {
+                // The reply may have been lost, or another node was first.
+                Err(error) if new.find_account().await?.is_none() => Err(Unsettled::Ca(error)),
+                _ => Ok(()),
+            }
+        };
+        match changed.await {
+            Ok(()) => {
+                Ok(self.amend(name, account, [("key", Some(key)), ("next-key", None)]).await?)
+            }
+            Err(Unsettled::Ca(refusal)) if !refusal.is_passing() => {
+                // The new key goes only where the CA says that it does not know it.
+                if new.find_account().await?.is_none() {
+                    self.amend(name, account, [("next-key", None)]).await?;
+                }
+                Err(refusal.into())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Waits until all living members have the new key on their disks.
+    async fn spread(&self, name: &str) -> Result<(), String> {
+        let (path, members) = (Path::setting(&path(name)).ok(), &self.membership.members);
+        let asked = self.membership.replica.transact(Actor::agent(), true, move |replica, _| {
+            let again = || {
+                let value = replica.document(path.as_ref()?)?.value("next-key")?.clone();
+                let set = [(Field::named("next-key").ok()?, value)].into();
+                Some(((), vec![(path.clone()?, Edit { set, ..Edit::default() })]))
+            };
+            again().ok_or(())
+        });
+        let Ok(((), Acknowledged { receipts: Some(receipts), .. })) = asked.await else {
+            return Err("the new key cannot be sent to the members".to_owned());
+        };
+        let deadline = Instant::now() + RECEIPTS_MAX;
+        receipts.until(deadline, |have| members.alive().is_subset(have)).await;
+        match members.alive().difference(&receipts.nodes()).next() {
+            Some(node) => Err(format!("{} lacks the new key", members.roster().name_of(node))),
+            None => Ok(()),
+        }
+    }
+
+    /// Sets and takes away fields of an account, unless its keys or its URL have changed since it was `seen`.
+    async fn amend<const N: usize>(
+        &self,
+        name: &str,
+        seen: &Account,
+        fields: [(&'static str, Option<String>); N],
+    ) -> Result<(), String> {
+        let (name, seen) = (name.to_owned(), seen.clone());
+        let written = self.commit(move |replica, fleet| {
+            let now = fleet.catalog.account(&name).ok()?;
+            if (&now.key, &now.next_key, &now.url) != (&seen.key, &seen.next_key, &seen.url) {
+                return None;
+            }
+            let (path, mut edit) = (Path::setting(&path(&name)).ok()?, Edit::default());
+            let mut sealer = Sealer::new(replica, &fleet.roster);
+            for (field, text) in fields {
+                let field = Field::named(field).ok()?;
+                let Some(mut value) = text.map(Value::from) else {
+                    edit.unset.insert(field);
+                    continue;
+                };
+                if is_secret(path.as_str(), field.as_str()) {
+                    value = sealer.seal(&path, &field, &value, &mut rand::rng());
+                }
+                edit.set.insert(field, value);
+            }
+            Some([(path, edit)].into_iter().chain(sealer.made()).collect())
+        });
+        written.await.map(drop)
+    }
+
+    fn account(&self, name: &str) -> Result<Account, String> {
+        self.fleet().catalog.account(name).cloned()
+    }
+}
+
+fn path(name: &str) -> String {
+    format!("{ACCOUNTS}{name}")
+}

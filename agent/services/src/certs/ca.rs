@@ -1,0 +1,106 @@
+//! What the Data Center's own CA signs: roots and leaves. Errors are words for people.
+
+use peerage_model::certs::Authority;
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
+    GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints,
+};
+use time::OffsetDateTime;
+
+use super::x509::{self, unmade};
+
+/// How long a root is valid, in seconds.
+const ROOT_SECONDS: u64 = 10 * 365 * 24 * 3600;
+
+/// A certificate begins this part of its life before it is made, and at most a day: a client's clock may be behind.
+const EARLY_PART: u64 = 50;
+const EARLY_SECONDS_MAX: u64 = 24 * 3600;
+
+/// A new root.
+pub struct Root {
+    parameters: CertificateParams,
+    key: KeyPair,
+}
+
+impl Root {
+    /// Makes a root that may sign for these domains and networks, or for all where there are none.
+    pub fn new(datacenter: &str, permitted: &[String], now_ms: u64) -> Result<Self, String> {
+        // Two roots of one Data Center need different names, or clients mix them up.
+        let name = format!("peerage {datacenter:.40} CA {:08x}", rand::random::<u32>());
+        let mut parameters = parameters(&[], &name, now_ms, ROOT_SECONDS)?;
+        // The one CA below it is the next root.
+        parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
+        parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let subtree = |text: &String| match text.parse() {
+            Ok(network) => GeneralSubtree::IpAddress(network),
+            Err(_) => GeneralSubtree::DnsName(text.clone()),
+        };
+        parameters.name_constraints = (!permitted.is_empty()).then(|| NameConstraints {
+            permitted_subtrees: permitted.iter().map(subtree).collect(),
+            excluded_subtrees: Vec::new(),
+        });
+        Ok(Self { parameters, key: KeyPair::generate().map_err(unmade)? })
+    }
+
+    /// Its key.
+    pub fn key(&self) -> String {
+        self.key.serialize_pem()
+    }
+
+    /// Its certificate.
+    pub fn certificate(&self) -> Result<String, String> {
+        Ok(self.parameters.self_signed(&self.key).map_err(unmade)?.pem())
+    }
+
+    /// Its certificate, signed by the root before it.
+    pub fn cross_signed(&self, old_root: &str, old_key: &str) -> Result<String, String> {
+        Ok(self.parameters.signed_by(&self.key, &issuer(old_root, old_key)?).map_err(unmade)?.pem())
+    }
+}
+
+/// The chain of a new leaf that lives for so many seconds. `ca_key` is the key of the newest root.
+pub(super) fn sign(
+    (authority, ca_key): (&Authority, &str),
+    key: &str,
+    names: &[String],
+    now_ms: u64,
+    seconds: u64,
+) -> Result<String, String> {
+    let root = authority.next_certificate.as_ref().unwrap_or(&authority.certificate);
+    if x509::leaf(&x509::certificates(root)?[0])?.until_ms < now_ms + seconds * 1000 {
+        return Err("the root of the Data Center's CA ends soon: run `peerage ca rotate`".into());
+    }
+    // Some clients hold a common name that looks like a host against the name constraints.
+    let subject = format!("peerage {:.50}", names.first().map_or("", String::as_str));
+    let mut parameters = parameters(names, &subject, now_ms, seconds)?;
+    parameters.is_ca = IsCa::ExplicitNoCa;
+    parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    let key = KeyPair::from_pem(key).map_err(unmade)?;
+    let leaf = parameters.signed_by(&key, &issuer(root, ca_key)?).map_err(unmade)?;
+    Ok(leaf.pem() + authority.cross_certificate.as_deref().unwrap_or_default())
+}
+
+fn issuer(root: &str, key: &str) -> Result<Issuer<'static, KeyPair>, String> {
+    x509::Chain::checked(root, key).map_err(|why| {
+        format!("the Data Center's CA is damaged ({why}): see `peerage settings history ca`")
+    })?;
+    Issuer::from_ca_cert_pem(root, KeyPair::from_pem(key).map_err(unmade)?).map_err(unmade)
+}
+
+fn parameters(
+    names: &[String],
+    subject: &str,
+    now_ms: u64,
+    seconds: u64,
+) -> Result<CertificateParams, String> {
+    let moment = |at: u64| OffsetDateTime::from_unix_timestamp(at.cast_signed()).map_err(unmade);
+    let from = (now_ms / 1000).saturating_sub((seconds / EARLY_PART).min(EARLY_SECONDS_MAX));
+    let mut parameters = CertificateParams::new(names).map_err(unmade)?;
+    (parameters.not_before, parameters.not_after) = (moment(from)?, moment(from + seconds)?);
+    parameters.distinguished_name = DistinguishedName::new();
+    parameters.distinguished_name.push(DnType::CommonName, subject);
+    parameters.use_authority_key_identifier_extension = true;
+    // In a root this keeps the CA from signing code or mail, which name constraints do not cover.
+    parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    Ok(parameters)
+}

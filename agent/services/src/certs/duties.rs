@@ -1,0 +1,176 @@
+//! The short jobs on one certificate: keys, the intent to order, the own CA's signature, revocation, the CA's window.
+
+use std::time::Duration;
+
+use peerage_host::clock::rfc3339;
+use peerage_model::certs::{
+    AUTHORITY, Case, Duty, Entry, Errand, Issued, Outcome, Revocation, Source, Window,
+};
+
+use super::x509::{self, Chain};
+use super::{Office, Pair, Unsettled, ca};
+
+/// After how long the CA is asked for the window again: usually, at least and at most (RFC 9773, section 4.3).
+const WINDOW_USUAL: Duration = Duration::from_secs(6 * 3600);
+const WINDOW_MIN: Duration = Duration::from_secs(60);
+const WINDOW_MAX: Duration = Duration::from_secs(12 * 3600);
+
+impl Office {
+    /// Does a duty. The first failure goes into the record, so that every node can tell it.
+    pub(super) async fn perform(&self, case: &Case<'_>, duty: Duty) -> Result<(), String> {
+        let done = match duty {
+            Duty::Rest(_) => Ok(()),
+            Duty::MakeKey => self.make_key(case).await,
+            Duty::ShareKey => self.share_key(case).await,
+            Duty::Enqueue => self.enqueue(case).await,
+            Duty::Order => self.order(case).await,
+            Duty::Cancel => self.cancel(case).await,
+            Duty::Sign => self.sign(case).await,
+            Duty::Revoke => self.revoke(case).await,
+        };
+        if let (Err(words), None) = (&done, case.trouble()) {
+            // The job's own backoff paces the attempts, which cost the CA nothing.
+            let mut trouble = case.failed(words, self.now_ms(), 0);
+            trouble.retry_ms = trouble.at_ms;
+            self.write(&case.slot, vec![Entry::Trouble(Some(trouble))]).await?;
+        }
+        done
+    }
+
+    async fn make_key(&self, case: &Case<'_>) -> Result<(), String> {
+        let pair =
+            Pair { key: self.vault.generate(case.spec.key_type).await?, chain: String::new() };
+        let (key, material) = self.vault.keep(case, pair).await?;
+        let entry = Entry::Next(Some(key), material);
+        self.update(&case.slot, |now| now.next_key().is_none().then(|| vec![entry])).await.map(drop)
+    }
+
+    async fn share_key(&self, case: &Case<'_>) -> Result<(), String> {
+        let (before, pair) = self.in_force(case).await?;
+        let (before, mut issued) = (before.clone(), Box::new(before.clone()));
+        let (key, material) = self.vault.keep(case, pair).await?;
+        // A node that had the key stays on the list, so that the key is replaced.
+        issued.key.nodes.extend(key.nodes);
+        let entries = vec![Entry::Issued(issued, material)];
+        let if_same = move |now: &Case| (now.record.issued == Some(before)).then_some(entries);
+        self.update(&case.slot, if_same).await.map(drop)
+    }
+
+    async fn enqueue(&self, case: &Case<'_>) -> Result<(), String> {
+        let intent = |now: &Case| {
+            let key = now.next_key().filter(|_| now.duty() == Duty::Enqueue)?;
+            Some(vec![Entry::Order(Some(now.queued(key, rand::random())))])
+        };
+        self.update(&case.slot, intent).await.map(drop)
+    }
+
+    async fn cancel(&self, case: &Case<'_>) -> Result<(), String> {
+        let close = |now: &Case| {
+            let mut order = now.record.order.clone().filter(|_| now.duty() == Duty::Cancel)?;
+            order.attempt = None;
+            Some(vec![Entry::Order(Some(order))])
+        };
+        self.update(&case.slot, close).await.map(drop)
+    }
+
+    async fn sign(&self, case: &Case<'_>) -> Result<(), String> {
+        let Source::Internal { lifetime, .. } = case.source()? else { return Ok(()) };
+        let authority = case.fleet.catalog.authority()?;
+        let ca_key = match &authority.next_key {
+            Some(sealed) => self.secret(AUTHORITY, "next-key", Some(sealed)).await?,
+            None => self.secret(AUTHORITY, "key", Some(&authority.key)).await?,
+        };
+        let (key, names) = (self.vault.generate(case.spec.key_type).await?, case.names.as_ref()?);
+        let chain = ca::sign((authority, &ca_key), &key, names, self.now_ms(), lifetime)?;
+        self.put_in_force(case, Chain::checked(&chain, &key)?, key).await
+    }
+
+    /// Commits a new certificate, unless another one came meanwhile.
+    pub(super) async fn put_in_force(
+        &self,
+        case: &Case<'_>,
+        chain: Chain,
+        key: String,
+    ) -> Result<(), String> {
+        let Chain { leaf, pem, .. } = chain;
+        let until = rfc3339(leaf.until_ms);
+        let what = format!("was issued by {}: serial {}, until {until}", leaf.issuer, leaf.serial);
+        let (key, material) = self.vault.keep(case, Pair { key, chain: pem }).await?;
+        let issued = case.issued(leaf, key, case.source()?, self.now_ms());
+        let replaces = case.record.serial().map(str::to_owned);
+        let taken = case.buckets_of_issuance();
+        let written = self.update(&case.slot, move |now| {
+            let mut entries = vec![Entry::Order(None), Entry::Trouble(None)];
+            if let Source::Acme { directory, .. } = &issued.source {
+                entries.push(Entry::Spent(now.spent(directory, taken)));
+            }
+            entries.push(Entry::Issued(issued.into(), material));
+            (now.record.serial() == replaces.as_deref()).then_some(entries)
+        });
+        if written.await? {
+            self.tell(&case.slot.name, &what);
+        }
+        Ok(())
+    }
+
+    async fn revoke(&self, case: &Case<'_>) -> Result<(), String> {
+        let Some(asked) = case.record.revocation.clone() else { return Ok(()) };
+        let revoking = async {
+            let leaf = x509::certificates(&self.in_force(case).await?.1.chain)?.swap_remove(0);
+            let account = issuing_account(case).ok_or("it has no account at a CA".to_owned())?;
+            Ok::<_, Unsettled>(self.client(account).await?.revoke(&leaf, asked.reason).await?)
+        };
+        let (outcome, what) = match revoking.await {
+            Ok(()) => (Outcome::Done, format!("was revoked: serial {}", asked.serial)),
+            Err(Unsettled::Ca(error)) if error.is_passing() => {
+                return Err(format!("it is not revoked yet: {error}"));
+            }
+            Err(why) => (Outcome::Failed(why.to_string()), format!("was not revoked: {why}")),
+        };
+        self.tell(&case.slot.name, &what);
+        // Whoever stole the key may have the next one, too.
+        let no_next = Entry::Next(None, Default::default());
+        self.write(&case.slot, vec![Entry::Revocation(Revocation { outcome, ..asked }), no_next])
+            .await
+    }
+
+    /// Asks the CA when to renew, and answers with when to ask again. Without an answer the last window holds.
+    pub(super) async fn ask_window(&self, case: &Case<'_>) -> Option<Duration> {
+        let (leaf, account) = (&case.record.issued.as_ref()?.leaf, issuing_account(case)?);
+        let id = leaf.renewal_id.as_ref()?;
+        let least = WINDOW_MIN.min(Duration::from_millis(leaf.life_ms() / 100));
+        let paused = || Some(self.fleet().pause_of(account, Errand::Window)?.0);
+        if let Some(left) = paused() {
+            return Some(left);
+        }
+        let asking = async { Ok::<_, Unsettled>(self.client(account).await?.window(id).await?) };
+        let (range, again) = match asking.await {
+            Ok(Some(told)) => told,
+            Ok(None) => return Some(WINDOW_MAX),
+            Err(error) => {
+                self.heed(account, Errand::Window, &error).await.ok()?;
+                return paused().map(|left| left.max(least));
+            }
+        };
+        let window =
+            Window { serial: leaf.serial.clone(), from_ms: range.start, until_ms: range.end };
+        self.write(&case.slot, vec![Entry::Window(window)]).await.ok()?;
+        Some(again.unwrap_or(WINDOW_USUAL).clamp(least, WINDOW_MAX))
+    }
+
+    /// The certificate in force, with its key.
+    pub(super) async fn in_force<'f>(&self, case: &Case<'f>) -> Result<(&'f Issued, Pair), String> {
+        let issued = case.record.issued.as_ref().ok_or("it is not issued yet")?;
+        let pair = self.vault.pair(&case.slot, &issued.key).await?;
+        Ok((issued, pair.ok_or("this node does not have its key: `peerage cert renew` makes one")?))
+    }
+}
+
+/// The account that got the certificate in force. For an imported one it is the account that renews it.
+pub(super) fn issuing_account<'f>(case: &Case<'f>) -> Option<&'f str> {
+    match &case.record.issued.as_ref()?.source {
+        Source::Acme { account, .. } => Some(account),
+        Source::Imported => case.spec.account(),
+        Source::Internal { .. } => None,
+    }
+}

@@ -1,0 +1,113 @@
+//! Jobs that run side by side: each once at a time, a bounded number of each kind, and again after a rest.
+
+use std::collections::{BTreeMap, HashMap};
+use std::mem::discriminant;
+use std::time::Duration;
+
+use peerage_model::certs::Slot;
+use peerage_types::backoff::Backoff;
+use tokio::task::{Id, JoinSet};
+use tokio::time::Instant;
+
+/// How long a job that failed rests.
+const AGAIN: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
+
+/// What a job is about.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Job {
+    Account(String),
+    Permits(String),
+    Duty(Slot),
+    Order(Slot),
+    Deploy(Slot),
+    Window(Slot),
+    Pages,
+    Sweep,
+}
+
+impl Job {
+    /// How many of its kind run at once. The clerks bound the orders of each account further.
+    fn at_once(&self) -> usize {
+        match self {
+            Self::Order(_) => 64,
+            Self::Window(_) => 2,
+            _ => 8,
+        }
+    }
+}
+
+/// For how long a job rests after its work, or why it failed.
+pub(super) type Done = Result<Duration, String>;
+
+/// The jobs of a node.
+#[derive(Default)]
+pub(super) struct Jobs {
+    tasks: JoinSet<Done>,
+    running: HashMap<Id, Job>,
+    known: BTreeMap<Job, Known>,
+}
+
+struct Known {
+    /// The hash of what it worked on last. For anything else it does not rest.
+    subject: u64,
+    /// `None` while it runs.
+    rests_until: Option<Instant>,
+    failures: u32,
+    fault: Option<String>,
+    is_offered: bool,
+}
+
+impl Jobs {
+    /// Starts a job, unless it runs, rests or has no room.
+    pub(super) fn offer<W>(&mut self, job: Job, subject: u64, work: impl FnOnce() -> W)
+    where
+        W: Future<Output = Done> + Send + 'static,
+    {
+        let (mut failures, mut fault) = (0, None);
+        if let Some(known) = self.known.get_mut(&job) {
+            known.is_offered = true;
+            let is_same = known.subject == subject;
+            if known.rests_until.is_none_or(|until| is_same && until > Instant::now()) {
+                return;
+            }
+            (failures, fault) = (if is_same { known.failures } else { 0 }, known.fault.clone());
+        }
+        let alike =
+            self.running.values().filter(|other| discriminant(*other) == discriminant(&job));
+        if alike.count() < job.at_once() {
+            self.running.insert(self.tasks.spawn(work()).id(), job.clone());
+            let known = Known { subject, rests_until: None, failures, fault, is_offered: true };
+            self.known.insert(job, known);
+        }
+    }
+
+    /// Ends a round of offers that began at this time: it forgets the jobs that were not offered, and answers with when
+    /// the first rest ends.
+    pub(super) fn end_round(&mut self, begun: Instant) -> Option<Instant> {
+        self.known.retain(|_, it| std::mem::take(&mut it.is_offered) || it.rests_until.is_none());
+        self.known.values().filter_map(|it| it.rests_until).filter(|until| *until > begun).min()
+    }
+
+    /// Returns when at least one job has ended.
+    pub(super) async fn ended(&mut self) {
+        let mut next = self.tasks.join_next_with_id().await;
+        if next.is_none() {
+            return std::future::pending().await;
+        }
+        while let Some(ended) = next {
+            let (id, done) = ended.unwrap_or_else(|error| (error.id(), Err(error.to_string())));
+            if let Some(known) = self.running.remove(&id).and_then(|job| self.known.get_mut(&job)) {
+                let rest = done.clone().unwrap_or_else(|_| AGAIN.wait(known.failures));
+                known.rests_until = Some(Instant::now() + rest);
+                known.failures = if done.is_ok() { 0 } else { known.failures.saturating_add(1) };
+                known.fault = done.err();
+            }
+            next = self.tasks.try_join_next_with_id();
+        }
+    }
+
+    /// The jobs that failed last time, and why.
+    pub(super) fn faults(&self) -> impl Iterator<Item = (&Job, &String)> {
+        self.known.iter().filter_map(|(job, known)| Some((job, known.fault.as_ref()?)))
+    }
+}

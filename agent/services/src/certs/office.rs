@@ -1,0 +1,171 @@
+//! What the jobs of one Data Center share: its state, and the way to write into its records.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_cluster::secrets::Unopened;
+use peerage_crdt::{Actor, Field, Path, Replica};
+use peerage_helper::Hands;
+use peerage_model::certs::{Case, Entry, Fleet, Slot};
+use peerage_node::feed::Happening;
+use peerage_node::membership::Membership;
+use peerage_node::node::Node;
+use peerage_node::replica::{Edits, Untransacted, Views};
+use peerage_swim::liveness::State;
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout_at};
+use tracing::info;
+
+use super::vault::Vault;
+use crate::challenges::Prover;
+use crate::outside::Outside;
+
+/// How long this node waits for the key of a secret. A member that is new, or that hears of the first secret, is given
+/// the key a moment later.
+const KEY_COMES_WITHIN: Duration = Duration::from_secs(10);
+
+/// Does the work on certificates for this node in one Data Center. Its errors are words for people.
+pub struct Office {
+    /// Publishes challenges.
+    pub prover: Prover,
+    /// Keeps keys and chains.
+    pub vault: Vault,
+    /// The way to CAs.
+    pub outside: Outside,
+    pub(super) node: Arc<Node>,
+    pub(super) membership: Arc<Membership>,
+    pub(super) hands: Hands,
+    /// Held while an account is registered or gets another key.
+    pub(super) settling: Mutex<()>,
+    started: Duration,
+}
+
+impl Office {
+    pub(super) fn new(
+        node: Arc<Node>,
+        membership: Arc<Membership>,
+        hands: Hands,
+        vault: PathBuf,
+    ) -> Self {
+        Self {
+            prover: Prover::new(membership.clone(), hands.clone()),
+            vault: Vault::new(vault, membership.replica.clone()),
+            outside: Outside::default(),
+            settling: Mutex::default(),
+            started: node.now().mono,
+            node,
+            membership,
+            hands,
+        }
+    }
+
+    /// The fleet as it is now.
+    pub fn fleet(&self) -> Fleet {
+        let (now, standings) = (self.node.now(), self.membership.members.standings());
+        let wall_ms =
+            |at| now.wall_ms.saturating_sub(now.mono.saturating_sub(at).as_millis() as u64);
+        let Views { roster, certs: catalog, .. } = self.membership.replica.views().borrow().clone();
+        let away = standings.iter().filter(|(_, it)| matches!(it.state, State::Down | State::Left));
+        Fleet {
+            catalog,
+            roster,
+            away: away.map(|(node, standing)| (*node, wall_ms(standing.since))).collect(),
+            me: self.membership.me,
+            started_ms: wall_ms(self.started),
+            now_ms: now.wall_ms,
+        }
+    }
+
+    /// Returns when the fleet is as wanted, or the membership ends. The caller bounds the time.
+    pub async fn until(&self, is_wanted: impl Fn(&Fleet) -> bool) {
+        let mut views = self.membership.replica.views();
+        let mut standings = self.membership.members.changing_standings();
+        while !is_wanted(&self.fleet()) {
+            let changed = tokio::select! {
+                changed = views.changed() => changed,
+                changed = standings.changed() => changed,
+            };
+            if changed.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Opens the sealed text of a field. It waits for the key where a present member has it.
+    pub async fn secret(
+        &self,
+        path: &str,
+        field: &str,
+        sealed: Option<&Value>,
+    ) -> Result<String, String> {
+        let place = Path::setting(path).ok().zip(Field::named(field).ok()).zip(sealed.cloned());
+        let place = place.ok_or_else(|| format!("{path} has no {field} yet"))?;
+        let (replica, deadline) = (&self.membership.replica, Instant::now() + KEY_COMES_WITHIN);
+        let mut views = replica.views();
+        loop {
+            views.mark_unchanged();
+            let ((at, name), sealed) = place.clone();
+            let opened = replica.read(move |replica| replica.open(&at, &name, &sealed)).await;
+            let may_come = match opened.map_err(|error| error.to_string())? {
+                Ok(Value::String(text)) => return Ok(text),
+                Err(Unopened::NoKey(holders)) => {
+                    self.fleet().present().any(|node| holders.contains(&node))
+                }
+                _ => false,
+            };
+            if !may_come || !matches!(timeout_at(deadline, views.changed()).await, Ok(Ok(()))) {
+                return Err(format!(
+                    "this node cannot open the {field} of {path}: `peerage settings get {path} --reveal` tells why"
+                ));
+            }
+        }
+    }
+
+    /// Decides on the latest state what to write, and commits it. Answers with whether it decided to write.
+    pub(super) async fn commit(
+        &self,
+        decide: impl FnOnce(&Replica, &Fleet) -> Option<Edits> + Send + 'static,
+    ) -> Result<bool, String> {
+        let fleet = self.fleet();
+        let decide = move |replica: &Replica, views: &Views| {
+            let fleet =
+                Fleet { catalog: views.certs.clone(), roster: views.roster.clone(), ..fleet };
+            decide(replica, &fleet).map(|edits| ((), edits)).ok_or(())
+        };
+        match self.membership.replica.transact(Actor::agent(), false, decide).await {
+            Err(Untransacted::Failed(error)) => Err(error.to_string()),
+            written => Ok(written.is_ok()),
+        }
+    }
+
+    /// As [`commit`](Self::commit), for the record of a certificate that is still wanted.
+    pub(super) async fn update(
+        &self,
+        slot: &Slot,
+        decide: impl FnOnce(&Case) -> Option<Vec<Entry>> + Send + 'static,
+    ) -> Result<bool, String> {
+        let slot = slot.clone();
+        self.commit(move |_, fleet| Some(vec![slot.edit(decide(&fleet.case(&slot)?)?)])).await
+    }
+
+    /// Writes entries into a record.
+    pub(super) async fn write(&self, slot: &Slot, entries: Vec<Entry>) -> Result<(), String> {
+        let edit = slot.edit(entries);
+        self.commit(move |_, _| Some(vec![edit])).await.map(drop)
+    }
+
+    /// Tells what happened to a certificate, as an event and in the log.
+    pub fn tell(&self, name: &str, what: &str) {
+        let message = format!("the certificate {name} {what}");
+        info!("{message}");
+        let happening = Happening::here("certificate", &self.node.name(), message);
+        let happening = Happening { data: json!({"name": name}), ..happening };
+        self.node.happenings().tell(happening, self.now_ms());
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.node.now().wall_ms
+    }
+}

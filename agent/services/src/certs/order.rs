@@ -1,0 +1,300 @@
+//! One attempt at an order. It begins with what the CA says of the recorded order, so it goes on wherever an
+//! earlier attempt stopped, on whichever node that ran.
+
+use std::time::Duration;
+
+use peerage_host::clock::rfc3339;
+use peerage_model::certs::{
+    Bucket, Case, Challenge, Duty, Entry, Fleet, Issuer, Limit, Order, Plugin, SelfCheck, Step,
+};
+use peerage_types::time::HowLong;
+use tokio::time::sleep;
+
+use super::x509::{self, Chain};
+use super::{Office, Unsettled};
+use crate::acme::{self, Client, Offer, Status};
+use crate::challenges::{Claim, Proof};
+
+/// For how long all orders of an account pause at most after the CA failed without naming a time.
+const PAUSE_SECONDS: u64 = 10;
+
+/// How many attempts use one order. A CA may leave an order unfinished for days.
+const RESUMED_MAX: u32 = 3;
+
+/// An attempt under way.
+struct Attempt<'a> {
+    office: &'a Office,
+    /// The certificate as it stood when the attempt began.
+    case: &'a Case<'a>,
+    plugin: &'a Plugin,
+    directory: &'a str,
+    order: Order,
+    proof: Option<Proof>,
+    /// What a failure costs of the CA's limits: names that it could not validate, or a certificate that is of no use.
+    wasted: Vec<Bucket>,
+}
+
+impl Office {
+    /// Works on a permitted order until it succeeds, fails, or is not this node's duty any more.
+    pub(super) async fn order(&self, case: &Case<'_>) -> Result<(), String> {
+        let (Issuer::Acme { account: name, plugin, profile }, Some(order), Some(next)) =
+            (&case.spec.issuer, case.record.order.clone(), case.next_key())
+        else {
+            return Ok(());
+        };
+        let Some(pair) = self.vault.pair(&case.slot, next).await? else {
+            return self.write(&case.slot, vec![Entry::Next(None, Default::default())]).await;
+        };
+        let (account, number) = (case.fleet.catalog.account(name)?, order.attempt);
+        let mut attempt = Attempt {
+            office: self,
+            case,
+            plugin: case.fleet.catalog.plugin(plugin)?,
+            directory: &account.directory,
+            order,
+            proof: None,
+            wasted: Vec::new(),
+        };
+        let is_over = |fleet: &Fleet| {
+            fleet
+                .case(&case.slot)
+                .is_none_or(|now| !is_at(&now, number) || now.duty() != Duty::Order)
+        };
+        let patience = Duration::from_millis(case.patience_ms() / 10 * 9);
+        let outcome = tokio::select! {
+            outcome = attempt.run(name, plugin, profile.as_deref(), &pair.key) => Some(outcome),
+            () = sleep(patience) => Some(Err(format!("it took over {}", HowLong(patience)).into())),
+            () = self.until(is_over) => None,
+        };
+        attempt.clean_up().await;
+        match outcome {
+            Some(Ok(chain)) => self.put_in_force(case, chain, pair.key).await,
+            Some(Err(failure)) => {
+                if let Unsettled::Ca(error) = &failure {
+                    self.repair(name, account, error).await?;
+                }
+                attempt.fail(&failure).await
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+impl Attempt<'_> {
+    async fn run(
+        &mut self,
+        account: &str,
+        plugin: &str,
+        profile: Option<&str>,
+        key: &str,
+    ) -> Result<Chain, Unsettled> {
+        let (mut client, names) = (self.office.client(account).await?, self.case.names.clone()?);
+        let claim = Claim {
+            plugin: plugin.to_owned(),
+            names: names.clone(),
+            thumbprint: client.key.thumbprint(),
+            account_url: client.account.clone().unwrap_or_default(),
+            caa_identities: client.directory.meta.caa_identities.clone(),
+        };
+        self.proof = Some(self.office.prover.open(claim).await?);
+        let mut order = match self.resume(&mut client).await? {
+            Some(order) => order,
+            None => {
+                self.begin(client.new_order(&names, profile, self.case.replaced()).await?).await?
+            }
+        };
+        if order.status == Status::Pending {
+            let offers = self.learn_challenges(&mut client, &order, &names).await?;
+            self.publish().await?;
+            for offer in &offers {
+                client.accept(offer).await?;
+            }
+            order = client.wait_while(order, Status::Pending).await?;
+        }
+        if order.status == Status::Ready {
+            self.step(Step::Validated, None).await?;
+            order = client.finalize(order, &x509::request(key, &names)?).await?;
+        }
+        let order = client.wait_while(order, Status::Processing).await?;
+        if order.status != Status::Valid {
+            return Err(self.explain(&mut client, &order).await?.into());
+        }
+        let chain = Chain::checked(&client.chain(&order).await?, key);
+        (self.order.url, self.wasted) = (None, self.case.buckets_of_issuance());
+        let chain = chain?;
+        if let Some(name) = names.iter().find(|name| !chain.leaf.names.contains(name)) {
+            return Err(format!("the CA left {name} out of the certificate").into());
+        }
+        // Such a certificate would be renewed again and again.
+        if chain.leaf.at_ms(900) < self.office.now_ms() {
+            return Err("the new certificate is at its end: check this node's clock"
+                .to_owned()
+                .into());
+        }
+        Ok(chain)
+    }
+
+    /// The recorded order, if the CA still has it and it has not failed.
+    async fn resume(&self, client: &mut Client) -> Result<Option<acme::Order>, Unsettled> {
+        let Some(url) = &self.order.url else { return Ok(None) };
+        match client.order(url).await {
+            Err(error) if error.is_passing() => Err(error.into()),
+            order => Ok(order.ok().filter(|order| order.status != Status::Invalid)),
+        }
+    }
+
+    /// Commits the URL of a new order.
+    async fn begin(&mut self, order: acme::Order) -> Result<acme::Order, String> {
+        self.order.url = Some(order.url.clone());
+        let taken = self.case.buckets().into_iter().filter(|(limit, _)| *limit == Limit::Orders);
+        self.step(Step::Ordered, Some(Entry::Spent(self.case.spent(self.directory, taken))))
+            .await?;
+        Ok(order)
+    }
+
+    /// Commits the challenges that are open, and withdraws those of an earlier attempt that are not.
+    async fn learn_challenges(
+        &mut self,
+        client: &mut Client,
+        order: &acme::Order,
+        names: &[String],
+    ) -> Result<Vec<Offer>, Unsettled> {
+        let (kind, mut offers, mut open) = (self.plugin.challenge_type(), Vec::new(), Vec::new());
+        let all = client.authorizations(order).await?;
+        for authorization in all.iter().filter(|it| it.status == Status::Pending) {
+            let name = authorization.name();
+            if !names.iter().any(|name| name.trim_start_matches("*.") == authorization.host()) {
+                return Err(format!("the CA asks about {name:?}, which was not ordered").into());
+            }
+            let offer = authorization.challenges.iter().find(|offer| offer.kind == kind);
+            let offer = offer.ok_or_else(|| format!("the CA offers no {kind} for {name}"))?;
+            open.push(Challenge { name, token: offer.token.clone() });
+            offers.push(offer.clone());
+        }
+        self.order.challenges.retain(|earlier| !open.contains(earlier));
+        self.withdraw().await;
+        self.order.challenges = open;
+        self.step(Step::Challenged, None).await?;
+        Ok(offers)
+    }
+
+    /// Publishes the challenges, and commits what the pre-flight finds.
+    async fn publish(&mut self) -> Result<(), String> {
+        let (Some(proof), challenges) = (&self.proof, &self.order.challenges) else {
+            return Ok(());
+        };
+        proof.publish(challenges).await?;
+        sleep(Duration::from_secs(self.plugin.validation_delay)).await;
+        let findings = match self.plugin.self_check {
+            SelfCheck::Off => Vec::new(),
+            _ => proof.check(challenges, Duration::from_secs(self.plugin.self_check_timeout)).await,
+        };
+        let fault = findings.iter().find_map(|it| {
+            Some(format!(
+                "{} looked for {} at {}: {}",
+                it.from,
+                it.name,
+                it.target,
+                it.fault.as_ref()?
+            ))
+        });
+        let findings = Some(Entry::Findings(findings));
+        if let Some(fault) = fault {
+            if self.plugin.self_check == SelfCheck::Require {
+                self.step(Step::Challenged, findings).await?;
+                return Err(format!("the pre-flight failed, so the CA was not asked: {fault}"));
+            }
+            self.office
+                .tell(&self.case.slot.name, &format!("may fail, says the pre-flight: {fault}"));
+        }
+        self.step(Step::Checked, findings).await
+    }
+
+    /// Why an order has failed, in the CA's words.
+    async fn explain(
+        &mut self,
+        client: &mut Client,
+        order: &acme::Order,
+    ) -> Result<String, Unsettled> {
+        self.order.url = None;
+        let mut reasons = Vec::new();
+        for authorization in client.authorizations(order).await? {
+            if let Some(problem) = authorization.challenges.iter().find_map(|it| it.error.as_ref())
+            {
+                reasons
+                    .push(format!("the CA could not validate {}: {problem}", authorization.name()));
+                self.wasted.push((Limit::Failures, authorization.host().to_owned()));
+            }
+        }
+        Ok(match &order.error {
+            _ if !reasons.is_empty() => reasons.join("; "),
+            Some(problem) => format!("the CA gave the order up: {problem}"),
+            None => "the CA gave the order up, and tells no reason".to_owned(),
+        })
+    }
+
+    /// Commits a step, unless another attempt has taken over.
+    async fn step(&mut self, step: Step, more: Option<Entry>) -> Result<(), String> {
+        (self.order.step, self.order.at_ms) = (step, self.office.now_ms());
+        let number = self.order.attempt;
+        let entries = [Entry::Order(Some(self.order.clone()))].into_iter().chain(more).collect();
+        let if_own = move |now: &Case| is_at(now, number).then_some(entries);
+        let is_written = self.office.update(&self.case.slot, if_own).await?;
+        is_written.then_some(()).ok_or_else(|| "another node has taken the order over".to_owned())
+    }
+
+    async fn withdraw(&self) {
+        if let Some(proof) = self.proof.as_ref().filter(|_| !self.order.challenges.is_empty()) {
+            proof.withdraw(&self.order.challenges).await;
+        }
+    }
+
+    /// Takes the challenges away, unless another node has taken the order over and needs them.
+    async fn clean_up(&mut self) {
+        let fleet = self.office.fleet();
+        let recorded = fleet.catalog.record(&self.case.slot).order.as_ref();
+        let is_needed = |it: &Challenge| {
+            recorded.is_some_and(|order| order.holder != fleet.me && order.challenges.contains(it))
+        };
+        self.order.challenges.retain(|challenge| !is_needed(challenge));
+        self.withdraw().await;
+        if let Some(proof) = self.proof.take() {
+            proof.close().await;
+        }
+    }
+
+    /// Ends the attempt, and commits why it failed and when the next one is due.
+    async fn fail(self, failure: &Unsettled) -> Result<(), String> {
+        let Self { office, case, mut order, wasted, directory, .. } = self;
+        let (now_ms, number, directory) =
+            (office.now_ms(), order.attempt.take(), directory.to_owned());
+        let pause_ms = match failure {
+            Unsettled::Ca(error) if error.is_passing() || error.is("accountDoesNotExist") => {
+                let usual = Duration::from_secs(case.spec.retry.min(PAUSE_SECONDS));
+                now_ms + error.retry_after().unwrap_or(usual).as_millis() as u64
+            }
+            _ => 0,
+        };
+        let trouble = case.failed(&failure.to_string(), now_ms, pause_ms);
+        if trouble.count.is_multiple_of(RESUMED_MAX) {
+            order.url = None;
+        }
+        let again = rfc3339(trouble.retry_ms.max(pause_ms));
+        let what = format!("was not issued, and is tried again at {again}: {}", trouble.words);
+        let written = office.update(&case.slot, move |now| {
+            let spent = now.spent(&directory, wasted);
+            let entries =
+                [Entry::Order(Some(order)), Entry::Trouble(Some(trouble)), Entry::Spent(spent)];
+            is_at(now, number).then(|| entries.into())
+        });
+        if written.await? {
+            office.tell(&case.slot.name, &what);
+        }
+        Ok(())
+    }
+}
+
+/// Whether the record names this attempt.
+fn is_at(case: &Case, attempt: Option<u64>) -> bool {
+    case.record.order.as_ref().is_some_and(|order| order.attempt == attempt)
+}

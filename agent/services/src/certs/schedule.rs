@@ -1,0 +1,281 @@
+//! Looks at the certificates after every change and at every deadline, and starts the jobs that the rules call for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_api::certs::CertState;
+use peerage_crdt::Edit;
+use peerage_model::certs::{Case, Duty, Entry, Fleet, Holds, Permit, Slot, Source, digest};
+use peerage_types::notice::{NoticeKind, State};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::duties::issuing_account;
+use super::jobs::{Done, Job, Jobs};
+use super::{Office, WebCertificate};
+
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_secs(3600);
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// The longest time without a look, in milliseconds. Deadlines are by the wall clock, which may be set.
+const LOOK_EVERY_MS: u64 = 60_000;
+
+/// The loop that owns the jobs.
+pub(super) struct Schedule {
+    office: Arc<Office>,
+    web: WebCertificate,
+    jobs: Jobs,
+    /// The attempts that could have a permit, and since when.
+    unpermitted: BTreeMap<u64, u64>,
+    /// What the notice tells of.
+    troubled: BTreeSet<(String, CertState)>,
+    /// The earliest deadline of the present look, in milliseconds since 1970.
+    wake_ms: u64,
+    /// How many members were away at the last look.
+    away: usize,
+    /// When that number fell last, in milliseconds since 1970.
+    returned_ms: u64,
+}
+
+impl Schedule {
+    pub(super) fn new(office: Arc<Office>, web: WebCertificate) -> Self {
+        let (jobs, unpermitted, troubled) = Default::default();
+        Self { office, web, jobs, unpermitted, troubled, wake_ms: 0, away: 0, returned_ms: 0 }
+    }
+
+    pub(super) async fn run(mut self) {
+        let mut views = self.office.membership.replica.views();
+        let mut standings = self.office.membership.members.changing_standings();
+        loop {
+            views.mark_unchanged();
+            let (begun, fleet) = (Instant::now(), Arc::new(self.office.fleet()));
+            let wake = self.look(&fleet, begun);
+            // With many certificates a look takes milliseconds, and leaves most of the time to other work.
+            if begun.elapsed() > Duration::from_millis(1) {
+                sleep((4 * begun.elapsed()).min(SECOND)).await;
+            }
+            let (office, is_used) = (&self.office, *fleet.catalog != Default::default());
+            let others_are_away = async {
+                while standings.changed().await.is_ok() {
+                    if !office.fleet().away.keys().eq(fleet.away.keys()) {
+                        return Some(());
+                    }
+                }
+                None
+            };
+            tokio::select! {
+                biased;
+                () = self.jobs.ended() => {}
+                changed = views.changed() => if changed.is_err() { return },
+                Some(()) = others_are_away, if is_used => {}
+                () = sleep_until(wake), if is_used => {}
+            }
+        }
+    }
+
+    /// Starts what is due, and answers with when to look again.
+    fn look(&mut self, fleet: &Arc<Fleet>, begun: Instant) -> Instant {
+        self.wake_ms = fleet.now_ms + LOOK_EVERY_MS;
+        if std::mem::replace(&mut self.away, fleet.away.len()) > fleet.away.len() {
+            self.returned_ms = fleet.now_ms;
+        }
+        let holds = self.tend_accounts(fleet);
+        let slots = fleet.catalog.slots_of(fleet.me, &fleet.roster);
+        let cases: Vec<_> = slots.filter_map(|slot| fleet.case(&slot)).collect();
+        self.tend_pages(fleet, &cases);
+        cases.iter().for_each(|case| self.tend(fleet, case));
+        // A node that has just started may not hold all records yet.
+        if fleet.now_ms > fleet.started_ms + HOUR.as_millis() as u64 {
+            self.jobs.offer(Job::Sweep, 0, || sweep(self.office.clone()));
+        }
+        let wake = begun + Duration::from_millis(self.wake_ms.saturating_sub(fleet.now_ms) + 1);
+        let wake = self.jobs.end_round(begun).map_or(wake, |rested| rested.min(wake));
+        self.give_notice(fleet, &cases, &holds);
+        wake
+    }
+
+    /// Whether a moment has come. If not, the next look is at that moment at the latest.
+    fn has_come(&mut self, fleet: &Fleet, at_ms: u64) -> bool {
+        if at_ms > fleet.now_ms {
+            self.wake_ms = self.wake_ms.min(at_ms);
+        }
+        at_ms <= fleet.now_ms
+    }
+
+    fn tend_accounts(&mut self, fleet: &Fleet) -> Holds {
+        let (mut holds, before) = (Holds::new(), std::mem::take(&mut self.unpermitted));
+        for (name, setting) in &fleet.catalog.accounts {
+            if fleet.settling_ms(name).is_some_and(|at_ms| self.has_come(fleet, at_ms)) {
+                let (office, name) = (self.office.clone(), name.to_string());
+                self.jobs.offer(Job::Account(name.clone()), setting.changed_ms, || async move {
+                    office.settle(&name).await?;
+                    Ok(SECOND)
+                });
+            }
+            let (rank, mut due) = (fleet.rank(name), BTreeSet::new());
+            for turn in fleet.queue(name) {
+                if let Some(hold) = turn.hold {
+                    self.has_come(fleet, hold.until_ms().unwrap_or(u64::MAX));
+                    holds.insert(turn.slot, hold);
+                    continue;
+                }
+                let since_ms = before.get(&turn.attempt).copied().unwrap_or(fleet.now_ms);
+                self.unpermitted.insert(turn.attempt, since_ms);
+                let turn_ms = fleet.permitting_ms(rank, &turn.slot, since_ms);
+                if turn_ms.is_some_and(|at_ms| self.has_come(fleet, at_ms)) {
+                    due.insert(turn.attempt);
+                }
+            }
+            if !due.is_empty() {
+                let (job, subject) = (Job::Permits(name.to_string()), digest(&due));
+                self.jobs.offer(job, subject, || permit(self.office.clone(), name.clone(), due));
+            }
+        }
+        holds
+    }
+
+    fn tend(&mut self, fleet: &Arc<Fleet>, case: &Case) {
+        let (slot, duty) = (&case.slot, case.duty());
+        let subject = || digest(&(format!("{duty:?}"), case.record.changed_ms, case.basis()));
+        match duty {
+            Duty::Rest(until_ms) => drop(self.has_come(fleet, until_ms)),
+            Duty::Enqueue | Duty::Sign
+                if !self.has_come(fleet, case.caught_up_ms(self.returned_ms)) => {}
+            Duty::Order => self.offer(fleet, slot, Job::Order(slot.clone()), subject()),
+            _ => self.offer(fleet, slot, Job::Duty(slot.clone()), subject()),
+        }
+        let Some(issued) = case.record.issued.as_ref().filter(|_| is_usable(case)) else { return };
+        let subject = digest(&(case.deployment(), case.basis()));
+        self.offer(fleet, slot, Job::Deploy(slot.clone()), subject);
+        let has_ended = self.has_come(fleet, issued.leaf.until_ms);
+        if !has_ended && issuing_account(case).is_some() && case.is_keeper() {
+            self.offer(fleet, slot, Job::Window(slot.clone()), digest(&issued.leaf.serial));
+        }
+    }
+
+    /// Gives the pages the certificates that are meant for them: valid ones first, and then those of a public CA.
+    fn tend_pages(&mut self, fleet: &Arc<Fleet>, cases: &[Case]) {
+        let meant = cases.iter().filter(|case| case.spec.web && is_usable(case));
+        let meant = meant.filter_map(|case| Some((&case.slot, case.record.issued.as_ref()?)));
+        let mut meant = Vec::from_iter(meant);
+        meant.sort_by_key(|(_, issued)| {
+            (issued.leaf.until_ms <= fleet.now_ms, matches!(issued.source, Source::Internal { .. }))
+        });
+        if meant.is_empty() {
+            return self.web.withdraw();
+        }
+        self.jobs.offer(Job::Pages, digest(&meant), || {
+            let slots = meant.iter().map(|(slot, _)| (*slot).clone()).collect();
+            serve_pages(self.office.clone(), self.web.clone(), fleet.clone(), slots)
+        });
+    }
+
+    fn offer(&mut self, fleet: &Arc<Fleet>, slot: &Slot, job: Job, subject: u64) {
+        self.jobs.offer(job.clone(), subject, || {
+            work(self.office.clone(), fleet.clone(), slot.clone(), job)
+        });
+    }
+
+    /// Tells what needs a person on this node.
+    fn give_notice(&mut self, fleet: &Fleet, cases: &[Case], holds: &Holds) {
+        let of_orders = cases.iter().filter_map(|case| {
+            let (state, why) = CertState::of_order(case, holds.get(&case.slot))?;
+            let subject = format!("the certificate {}", case.slot.name);
+            state.needs_person().then_some(((subject, state), why?))
+        });
+        let of_jobs = self.jobs.faults().filter_map(|(job, why)| {
+            let subject = match job {
+                Job::Account(name) => format!("the account {name}"),
+                Job::Deploy(Slot { name, .. }) => {
+                    format!("the certificate {name} is issued, not deployed")
+                }
+                Job::Duty(slot) | Job::Order(slot) => format!("the certificate {}", slot.name),
+                Job::Pages => "the certificate of the pages".to_owned(),
+                _ => return None,
+            };
+            Some(((subject, CertState::Failing), why.clone()))
+        });
+        let unfit = fleet.catalog.specs.iter().filter_map(|(name, setting)| {
+            let why = setting.value.as_ref().err()?.clone();
+            Some(((format!("the certificate {name}"), CertState::Failing), why))
+        });
+        let all: BTreeMap<_, _> = of_orders.chain(of_jobs).chain(unfit).collect();
+        let notices = self.office.node.notices();
+        let mut new = all.iter().filter(|(one, _)| !self.troubled.contains(one));
+        if let Some(((subject, _), why)) = new.next().filter(|_| !self.troubled.is_empty()) {
+            notices.spreads(NoticeKind::Certificates, format!("{subject}: {why}"));
+        }
+        let state = all.iter().min_by_key(|((_, state), _)| *state).map(|((subject, _), why)| {
+            let more = (all.len() > 1).then(|| format!(" (and {} more)", all.len() - 1));
+            let hint =
+                "`peerage cert list` tells more, and `peerage cert order NAME` tries again now";
+            State::new(format!("{subject}: {why}{}", more.unwrap_or_default()), hint)
+        });
+        notices.set(NoticeKind::Certificates, state);
+        self.troubled = all.into_keys().collect();
+    }
+}
+
+/// Whether a certificate is turned on, and this node was given its key.
+fn is_usable(case: &Case) -> bool {
+    let issued = case.record.issued.as_ref();
+    !case.spec.disable && issued.is_some_and(|issued| issued.key.nodes.contains(&case.fleet.me))
+}
+
+/// Does a job on one certificate.
+async fn work(office: Arc<Office>, fleet: Arc<Fleet>, slot: Slot, job: Job) -> Done {
+    let Some(case) = fleet.case(&slot) else { return Ok(SECOND) };
+    match job {
+        Job::Deploy(_) => office.deploy(&case).await.map(|()| DAY),
+        Job::Window(_) => Ok(office.ask_window(&case).await.unwrap_or(HOUR)),
+        _ => office.perform(&case, case.duty()).await.map(|()| SECOND),
+    }
+}
+
+/// Hands these certificates to the pages. One whose key is missing does not keep the others back.
+async fn serve_pages(
+    office: Arc<Office>,
+    web: WebCertificate,
+    fleet: Arc<Fleet>,
+    slots: Vec<Slot>,
+) -> Done {
+    let (mut pairs, mut done) = (Vec::new(), Ok(DAY));
+    for slot in slots {
+        let Some(case) = fleet.case(&slot) else { continue };
+        match office.in_force(&case).await {
+            Ok((_, pair)) => pairs.push(pair),
+            Err(why) => done = Err(why),
+        }
+    }
+    if !pairs.is_empty() {
+        web.replace(&pairs)?;
+    }
+    done
+}
+
+/// Gives these attempts their permits, where the queue still allows it.
+async fn permit(office: Arc<Office>, account: Arc<str>, attempts: BTreeSet<u64>) -> Done {
+    let permitted = office.commit(move |_, fleet| {
+        let turns = fleet.queue(&account).into_iter();
+        let free = turns.filter(|turn| turn.hold.is_none() && attempts.contains(&turn.attempt));
+        let permit = |attempt| Entry::Permit(Permit { attempt, at_ms: fleet.now_ms });
+        Some(free.map(|turn| turn.slot.edit([permit(turn.attempt)])).collect())
+    });
+    permitted.await.map(|_| SECOND)
+}
+
+/// Removes the keys and the records that nobody needs any more.
+async fn sweep(office: Arc<Office>) -> Done {
+    let fleet = office.fleet();
+    let own = fleet.catalog.records.iter().filter(|(slot, _)| slot.node == Some(fleet.me));
+    let keys = own.flat_map(|(_, it)| it.issued.iter().map(|issued| &issued.key).chain(&it.next));
+    let ids = keys.map(|key| key.id.clone()).collect();
+    office.vault.retain(ids, fleet.now_ms).await?;
+    let removed = office.commit(|_, fleet| {
+        let removal = |slot: &Slot| (slot.path(), Edit { remove: true, ..Edit::default() });
+        let orphans = fleet.catalog.orphans(&fleet.roster, fleet.now_ms);
+        (fleet.rank("sweep") == 0).then(|| orphans.map(removal).collect())
+    });
+    removed.await.map(|_| HOUR)
+}

@@ -1,0 +1,150 @@
+//! Where private keys and chains are kept.
+//!
+//! Those of a node's own certificate lie in a file on that node, named by the key's id. Those of a shared one lie in
+//! its record, the key sealed for the named nodes.
+
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use peerage_crdt::{self as replica, Replica};
+use peerage_model::certs::{Case, Key, KeyType, Material, Slot};
+use peerage_node::replica::ReplicaHandle;
+use peerage_types::sealing::{Envelope, Place};
+use serde::{Deserialize, Serialize};
+use tempfile::NamedTempFile;
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+
+use super::x509;
+
+/// How old a file must be before it is removed: its record is written after it.
+const UNNAMED_KEPT: Duration = Duration::from_secs(600);
+
+/// A private key, and its chain once there is one, in PEM.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Pair {
+    /// The key.
+    pub key: String,
+    /// The chain; empty before it is issued.
+    pub chain: String,
+}
+
+/// The keys that this node has. Its errors are words for people.
+pub struct Vault {
+    folder: PathBuf,
+    replica: ReplicaHandle,
+    /// Keys are made one at a time, so that RSA leaves threads and processors to others.
+    making: Mutex<()>,
+}
+
+impl Vault {
+    pub(super) fn new(folder: PathBuf, replica: ReplicaHandle) -> Self {
+        Self { folder, replica, making: Mutex::default() }
+    }
+
+    pub(super) async fn generate(&self, kind: KeyType) -> Result<String, String> {
+        let _turn = self.making.lock().await;
+        spawn_blocking(move || x509::generate(kind)).await.map_err(x509::unmade)?
+    }
+
+    /// Keeps a pair, and answers with what belongs into the record.
+    pub async fn keep(&self, case: &Case<'_>, pair: Pair) -> Result<(Key, Material), String> {
+        let (id, kind) = (x509::key_id(&pair.key)?, Some(case.spec.key_type));
+        let key = Key { id, kind, nodes: case.recipients() };
+        if case.slot.node.is_some() {
+            let id = key.id.clone();
+            self.on_disk(move |folder| write(folder, &id, &pair)).await?;
+            return Ok((key, Material::default()));
+        }
+        let own = self.replica.read(|it| (it.datacenter(), it.keyring().own().public())).await;
+        let (datacenter, own) = own.map_err(|error| error.to_string())?;
+        let nodes = key.nodes.iter().filter_map(|node| match *node == case.fleet.me {
+            true => Some((*node, own)),
+            false => Some((*node, case.fleet.roster.member(node)?.sealing?)),
+        });
+        let (nodes, path, Pair { key: text, chain }) =
+            (Vec::from_iter(nodes), case.slot.path(), pair);
+        let sealed = spawn_blocking(move || {
+            Envelope::seal(place(datacenter, &path), &text, nodes, &mut rand::rng())
+        });
+        let sealed = sealed.await.map_err(x509::unmade)?;
+        Ok((key, Material { key: Some(sealed), chain: Some(chain) }))
+    }
+
+    /// The pair of a key; `None` where this node does not have it.
+    pub(super) async fn pair(&self, slot: &Slot, key: &Key) -> Result<Option<Pair>, String> {
+        let (id, path) = (key.id.clone(), slot.path());
+        if slot.node.is_some() {
+            return self.on_disk(move |folder| read(folder, &id)).await;
+        }
+        let open = move |replica: &Replica| {
+            let Material { key, chain } = Material::of(replica.document(&path)?, &id)?;
+            let place = place(replica.datacenter(), &path);
+            let key = key?.open(place, &replica.node_id(), replica.keyring().own())?;
+            Some(Pair { key, chain: chain.unwrap_or_default() })
+        };
+        self.replica.read(open).await.map_err(|error| error.to_string())
+    }
+
+    /// Removes the files of all keys but these. A valid certificate stays: its record may be damaged.
+    pub(super) async fn retain(&self, ids: BTreeSet<String>, now_ms: u64) -> Result<(), String> {
+        let sweep = move |folder: &Path| {
+            for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+                let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
+                let id = entry.file_name().to_string_lossy().into_owned();
+                let is_valid = |it: Pair| {
+                    x509::Chain::checked(&it.chain, &it.key)
+                        .is_ok_and(|it| it.leaf.until_ms > now_ms)
+                };
+                if age > UNNAMED_KEPT
+                    && !ids.contains(&id)
+                    && !read(folder, &id)?.is_some_and(is_valid)
+                {
+                    fs::remove_file(entry.path())?;
+                }
+            }
+            Ok(())
+        };
+        self.on_disk(sweep).await
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, String> {
+        let folder = self.folder.clone();
+        let done = spawn_blocking(move || work(&folder)).await.map_err(io::Error::from).flatten();
+        done.map_err(|error| format!("{}: {error}", self.folder.display()))
+    }
+}
+
+fn place(datacenter: peerage_types::id::DataCenterId, record: &replica::Path) -> Place<'_> {
+    Place { datacenter, path: record.as_str(), field: "key" }
+}
+
+fn write(folder: &Path, id: &str, pair: &Pair) -> io::Result<()> {
+    if !folder.exists() {
+        DirBuilder::new().mode(0o700).recursive(true).create(folder)?;
+        File::open(folder.join(".."))?.sync_all()?;
+    }
+    let mut file = NamedTempFile::new_in(folder)?;
+    file.write_all(&serde_json::to_vec(pair)?)?;
+    file.as_file().sync_all()?;
+    file.persist(folder.join(id))?;
+    File::open(folder)?.sync_all()
+}
+
+fn read(folder: &Path, id: &str) -> io::Result<Option<Pair>> {
+    // Any member can write the id into a record.
+    if id.len() != 32 || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Ok(None);
+    }
+    match fs::read(folder.join(id)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        bytes => Ok(serde_json::from_slice(&bytes?).ok()),
+    }
+}

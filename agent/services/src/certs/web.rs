@@ -1,0 +1,444 @@
+//! The certificate of this node's pages.
+//!
+//! Without another one the node makes its own: with an ECDSA key, since browsers refuse Ed25519, for
+//! its name and all its addresses. It is made anew when one is added, and a month before it ends.
+//! A certificate of the settings with `web=true` takes its place.
+//! Where the configuration names files, their certificate is used, also after they have changed. All
+//! this is looked at when somebody connects or asks, so an idle node does nothing for it.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_host::clock::{Clock, rfc3339};
+use peerage_store::{Store, StoreError, Write};
+use peerage_types::codec;
+use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose};
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::sign::CertifiedKey;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::choice::Choice;
+use super::{vault, x509};
+
+/// Where the node keeps its own certificate and the key of it.
+pub const META_WEB: &str = "web";
+
+/// How long a certificate of our own is valid. Browsers take no longer ones (CA/Browser Forum,
+/// Baseline Requirements, section 6.3.2).
+const LASTS: Duration = Duration::from_secs(397 * 24 * 3600);
+
+/// How long before its end a certificate of our own is made anew.
+const RENEWED_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// How long a look at names and files holds.
+const LOOKED_FOR: Duration = Duration::from_secs(1);
+
+/// How long a clock that is behind the kept certificate is doubted: a host without a clock of its own
+/// starts in the past, and hears the time from the network soon. Until then the kept certificate stays, and
+/// with it the fingerprint that people know.
+const DOUBTED_FOR: Duration = Duration::from_secs(3600);
+
+/// What the node speaks over TLS (ALPN, RFC 7301).
+const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
+
+/// The largest record of the certificate, in bytes.
+const KEPT_BYTES_MAX: usize = 64 * 1024;
+
+/// Where the certificate comes from.
+pub enum Source {
+    /// The node makes it, for the names and addresses that this returns, the node's name first.
+    Own(Box<dyn Fn() -> Vec<String> + Send + Sync>),
+    /// Files in PEM: the certificate with those that lead to its authority, and its key.
+    Files {
+        /// The certificates.
+        certificate: PathBuf,
+        /// The key.
+        key: PathBuf,
+    },
+}
+
+/// Why there is no certificate.
+#[derive(Debug, thiserror::Error)]
+pub enum CertificateError {
+    /// A file cannot be read, or holds no certificate or no key.
+    #[error("{}: {cause}", .file.display())]
+    File {
+        /// The file.
+        file: PathBuf,
+        /// Why.
+        cause: String,
+    },
+    /// The key is not that of the certificate, or of a kind that TLS does not take.
+    #[error("the certificate cannot be used: {0}")]
+    Unfit(#[from] rustls::Error),
+    /// The certificate could not be made.
+    #[error("no certificate can be made: {0}")]
+    Unmade(#[from] rcgen::Error),
+    /// The new certificate could not be kept.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// The certificate that is in use.
+pub struct Current {
+    /// What TLS needs of it.
+    pub config: Arc<ServerConfig>,
+    /// The SHA-256 of the certificate, as browsers show it: `AB:CD:...`.
+    pub fingerprint: String,
+    /// When it ends, in milliseconds since 1970; 0 where that cannot be read.
+    pub expires_ms: u64,
+}
+
+/// The certificate, as it is now. Cheap to clone; clones share it.
+#[derive(Clone)]
+pub struct WebCertificate(Arc<Shared>);
+
+struct Shared {
+    source: Source,
+    store: Store,
+    clock: Clock,
+    state: Mutex<State>,
+    /// The certificate that the settings give the pages.
+    given: watch::Sender<Option<Arc<Current>>>,
+}
+
+#[derive(Default)]
+struct State {
+    current: Option<Arc<Current>>,
+    /// The names or the versions of the files that `current` was made of.
+    made_of: Vec<String>,
+    looked: Option<Instant>,
+    /// The own certificate, as it is kept.
+    kept: Option<Kept>,
+    /// The own certificate that is in use while the clock may be wrong, and since when.
+    doubted: Option<(Instant, Kept)>,
+}
+
+/// A certificate of our own.
+#[derive(Clone, Serialize, Deserialize)]
+struct Kept {
+    #[serde(rename = "c")]
+    certificate: ByteBuf,
+    #[serde(rename = "k")]
+    key: ByteBuf,
+    #[serde(rename = "n")]
+    names: Vec<String>,
+}
+
+impl WebCertificate {
+    /// The certificate from this source. `kept` is what [`META_WEB`] holds.
+    pub fn new(source: Source, kept: Option<&Vec<u8>>, store: Store, clock: Clock) -> Self {
+        let kept = kept.and_then(|kept| codec::decode(kept, KEPT_BYTES_MAX).ok());
+        let state = Mutex::new(State { kept, ..State::default() });
+        Self(Arc::new(Shared { source, store, clock, state, given: watch::Sender::default() }))
+    }
+
+    /// Uses these pairs for new connections, in place of the node's own. Open connections go on.
+    pub(super) fn replace(&self, pairs: &[vault::Pair]) -> Result<(), String> {
+        let mut all = Vec::new();
+        for pair in pairs {
+            let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).map_err(x509::unmade)?;
+            all.push((x509::certificates(&pair.chain)?, key));
+        }
+        let given = used(all).map_err(|error| error.to_string())?;
+        self.0.given.send_replace(Some(given.into()));
+        Ok(())
+    }
+
+    /// Goes back to the node's own certificate.
+    pub(super) fn withdraw(&self) {
+        self.0.given.send_replace(None);
+    }
+
+    /// The certificate as it is now. Where a new one cannot be had, the last one goes on.
+    ///
+    /// # Errors
+    /// [`CertificateError`], where there was none before.
+    pub async fn current(&self) -> Result<Arc<Current>, CertificateError> {
+        if let (Source::Own(_), Some(given)) = (&self.0.source, &*self.0.given.borrow()) {
+            return Ok(given.clone());
+        }
+        let mut state = self.0.state.lock().await;
+        let is_new = state.looked.is_some_and(|looked| looked.elapsed() < LOOKED_FOR);
+        if let Some(current) = state.current.clone().filter(|_| is_new) {
+            return Ok(current);
+        }
+        state.looked = Some(Instant::now());
+        match (self.renewed(&mut state).await, state.current.clone()) {
+            (Ok(current), _) => Ok(current),
+            (Err(error), Some(last)) => {
+                warn!(%error, "the last certificate stays in use");
+                Ok(last)
+            }
+            (Err(error), None) => Err(error),
+        }
+    }
+
+    async fn renewed(&self, state: &mut State) -> Result<Arc<Current>, CertificateError> {
+        let now_ms = self.0.clock.now().wall_ms;
+        let made_of = match &self.0.source {
+            Source::Own(names) => names(),
+            Source::Files { certificate, key } => vec![version(certificate)?, version(key)?],
+        };
+        // An address that has gone, and may come back, is no reason for a new fingerprint.
+        let is_for = |had: &[String]| made_of.iter().all(|name| had.contains(name));
+        let holds = |current: &Current| match &self.0.source {
+            Source::Own(_) => is_for(&state.made_of) && is_fresh(current.expires_ms, now_ms),
+            Source::Files { .. } => state.made_of == made_of,
+        };
+        if let Some(current) = state.current.clone().filter(|current| holds(current)) {
+            if let Some((_, own)) =
+                state.doubted.take_if(|(since, _)| since.elapsed() >= DOUBTED_FOR)
+            {
+                self.keep(state, own).await?;
+            }
+            return Ok(current);
+        }
+        let (made_of, chain, key) = match &self.0.source {
+            Source::Files { certificate, key: of_key } => {
+                let (chain, key) = read(certificate, of_key)?;
+                (made_of, chain, key)
+            }
+            Source::Own(_) => {
+                let ends_ms = |kept: &Kept| expires_ms(&kept.certificate).unwrap_or(0);
+                let usable = |kept: &&Kept| is_for(&kept.names) && is_fresh(ends_ms(kept), now_ms);
+                let own = match state.kept.as_ref().filter(usable) {
+                    Some(kept) => kept.clone(),
+                    None => {
+                        let own = make(&made_of, now_ms)?;
+                        if state
+                            .kept
+                            .as_ref()
+                            .is_some_and(|kept| is_of_later(ends_ms(kept), now_ms))
+                        {
+                            state.doubted = Some((Instant::now(), own.clone()));
+                        } else {
+                            self.keep(state, own.clone()).await?;
+                        }
+                        own
+                    }
+                };
+                let key = PrivatePkcs8KeyDer::from(own.key.into_vec());
+                (own.names, vec![CertificateDer::from(own.certificate.into_vec())], key.into())
+            }
+        };
+        let current = Arc::new(used(vec![(chain, key)])?);
+        info!(
+            fingerprint = current.fingerprint,
+            until = rfc3339(current.expires_ms),
+            "the certificate of this node's pages"
+        );
+        (state.current, state.made_of) = (Some(current.clone()), made_of);
+        Ok(current)
+    }
+
+    async fn keep(&self, state: &mut State, own: Kept) -> Result<(), StoreError> {
+        let value = codec::encode(&own);
+        self.0.store.commit(vec![Write::Meta { name: META_WEB, value }]).await?;
+        state.kept = Some(own);
+        Ok(())
+    }
+}
+
+/// Whether a certificate of our own need not be made anew.
+fn is_fresh(expires_ms: u64, now_ms: u64) -> bool {
+    let is_old = now_ms.saturating_add(RENEWED_BEFORE.as_millis() as u64) >= expires_ms;
+    !is_old && !is_of_later(expires_ms, now_ms)
+}
+
+/// Whether a certificate of our own ends later than any that is made now. Either the clock was ahead when
+/// it was made, and browsers do not take it yet, or the clock is behind now.
+fn is_of_later(expires_ms: u64, now_ms: u64) -> bool {
+    expires_ms > now_ms.saturating_add(LASTS.as_millis() as u64)
+}
+
+/// Makes a certificate for these names and addresses, signed by its own key.
+fn make(names: &[String], now_ms: u64) -> Result<Kept, rcgen::Error> {
+    let mut parameters = CertificateParams::new(names)?;
+    let name = names.first().cloned().unwrap_or_default();
+    parameters.distinguished_name = rcgen::DistinguishedName::new();
+    parameters.distinguished_name.push(DnType::CommonName, name);
+    parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    // The clock of a browser may be behind.
+    const DAY_MS: u64 = 24 * 3600 * 1000;
+    let (year, month, first) = day(now_ms.saturating_sub(DAY_MS));
+    parameters.not_before = rcgen::date_time_ymd(year, month, first);
+    let (year, month, last) = day(now_ms + LASTS.as_millis() as u64 - DAY_MS);
+    parameters.not_after = rcgen::date_time_ymd(year, month, last);
+    let key = KeyPair::generate()?;
+    let certificate = parameters.self_signed(&key)?;
+    Ok(Kept {
+        certificate: ByteBuf::from(certificate.der().to_vec()),
+        key: ByteBuf::from(key.serialize_der()),
+        names: names.to_vec(),
+    })
+}
+
+fn expires_ms(certificate: &[u8]) -> Option<u64> {
+    Some(x509::leaf(certificate).ok()?.until_ms)
+}
+
+/// The year, the month and the day of this time.
+fn day(ms: u64) -> (i32, u8, u8) {
+    let text = rfc3339(ms);
+    let part = |from: usize, to: usize| text.get(from..to).and_then(|part| part.parse().ok());
+    let part = |from, to| part(from, to).unwrap_or(1_u16);
+    (part(0, 4).into(), part(5, 7) as u8, part(8, 10) as u8)
+}
+
+/// What tells one content of a file from the next.
+fn version(file: &Path) -> Result<String, CertificateError> {
+    let found = fs::metadata(file).map_err(|error| unreadable(file, &error))?;
+    Ok(format!("{}-{}-{}.{}", found.ino(), found.len(), found.mtime(), found.mtime_nsec()))
+}
+
+fn unreadable(file: &Path, error: &io::Error) -> CertificateError {
+    CertificateError::File { file: file.to_owned(), cause: error.to_string() }
+}
+
+type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+
+fn read(certificate: &Path, key: &Path) -> Result<Pair, CertificateError> {
+    let bytes = |file: &Path| fs::read(file).map_err(|error| unreadable(file, &error));
+    let wrong = |file: &Path, what: &str| {
+        let cause = format!("it holds no {what} in PEM");
+        CertificateError::File { file: file.to_owned(), cause }
+    };
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes(certificate)?).collect();
+    let chain = chain.ok().filter(|chain| !chain.is_empty());
+    let chain = chain.ok_or_else(|| wrong(certificate, "certificate"))?;
+    let key = PrivateKeyDer::from_pem_slice(&bytes(key)?).map_err(|_| wrong(key, "private key"))?;
+    Ok((chain, key))
+}
+
+/// What TLS needs of these pairs. The first one is the main one.
+fn used(pairs: Vec<Pair>) -> Result<Current, CertificateError> {
+    let first = pairs.first().and_then(|(chain, _)| chain.first()).map(|it| it.to_vec());
+    let (first, mut all) = (first.unwrap_or_default(), Vec::new());
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    for (chain, key) in pairs {
+        let leaf = chain.first().and_then(|leaf| x509::leaf(leaf).ok()).unwrap_or_default();
+        all.push((leaf.names, Arc::new(CertifiedKey::from_der(chain, key, &provider)?)));
+    }
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&rustls::version::TLS13])?
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(Choice(all)));
+    config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
+    Ok(Current {
+        config: Arc::new(config),
+        fingerprint: x509::fingerprint(&first),
+        expires_ms: expires_ms(&first).unwrap_or(0),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex as Shared;
+
+    use peerage_store::MemoryDisk;
+
+    use super::*;
+
+    fn store() -> Store {
+        let (store, owner) = Store::over(MemoryDisk::default(), "/nowhere".into());
+        tokio::spawn(owner.serve(|| Duration::ZERO));
+        store
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_own_certificate_stays_until_the_nodes_names_change() {
+        let names = Arc::new(Shared::new(vec!["pve-1".to_owned(), "10.0.0.1".to_owned()]));
+        let shown = names.clone();
+        let source = Source::Own(Box::new(move || shown.lock().unwrap().clone()));
+        let clock = Clock::start_at(1_800_000_000_000);
+        let certificate = WebCertificate::new(source, None, store(), clock);
+        let first = certificate.current().await.unwrap();
+        assert_eq!(first.fingerprint.len(), 32 * 3 - 1);
+        tokio::time::advance(LOOKED_FOR * 2).await;
+        assert_eq!(certificate.current().await.unwrap().fingerprint, first.fingerprint);
+        names.lock().unwrap().push("10.0.0.2".to_owned());
+        tokio::time::advance(LOOKED_FOR * 2).await;
+        assert_ne!(certificate.current().await.unwrap().fingerprint, first.fingerprint);
+        tokio::time::advance(LASTS - RENEWED_BEFORE).await;
+        let later = certificate.current().await.unwrap();
+        assert!(later.expires_ms > first.expires_ms + 300 * 24 * 3600 * 1000);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_address_that_goes_is_no_reason_for_another_certificate() {
+        let names = Arc::new(Shared::new(vec!["pve-1".to_owned(), "10.0.0.1".to_owned()]));
+        let shown = names.clone();
+        let source = Source::Own(Box::new(move || shown.lock().unwrap().clone()));
+        let certificate = WebCertificate::new(source, None, store(), Clock::start());
+        let first = certificate.current().await.unwrap();
+        names.lock().unwrap().pop();
+        tokio::time::advance(LOOKED_FOR * 2).await;
+        assert_eq!(certificate.current().await.unwrap().fingerprint, first.fingerprint);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_clock_that_is_behind_at_the_start_costs_no_certificate_unless_it_stays_so() {
+        const DAY_MS: u64 = 24 * 3600 * 1000;
+        let now_ms = 1_800_000_000_000;
+        let known = make(&["pve-1".to_owned()], now_ms).unwrap();
+        let kept = codec::encode(&known);
+        let from = |now_ms| {
+            let source = Source::Own(Box::new(|| vec!["pve-1".to_owned()]));
+            WebCertificate::new(source, Some(&kept), store(), Clock::start_at(now_ms))
+        };
+        let first = from(now_ms).current().await.unwrap();
+        let behind = from(now_ms - 100 * DAY_MS);
+        let other = behind.current().await.unwrap();
+        assert_ne!(other.fingerprint, first.fingerprint);
+        let is_kept = async || {
+            let state = behind.0.state.lock().await;
+            state.kept.as_ref().is_some_and(|kept| kept.certificate == known.certificate)
+        };
+        assert!(is_kept().await);
+        tokio::time::advance(DOUBTED_FOR).await;
+        assert_eq!(behind.current().await.unwrap().fingerprint, other.fingerprint);
+        assert!(!is_kept().await, "the clock was ahead when that one was made");
+    }
+
+    #[tokio::test]
+    async fn a_certificate_in_files_is_followed_and_a_broken_one_changes_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let (certificate, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
+        let write = |name: &str| {
+            let kept = make(&[name.to_owned()], 1_800_000_000_000).unwrap();
+            fs::write(&certificate, pem("CERTIFICATE", &kept.certificate)).unwrap();
+            fs::write(&key, pem("PRIVATE KEY", &kept.key)).unwrap();
+        };
+        let files = Source::Files { certificate: certificate.clone(), key: key.clone() };
+        let web = WebCertificate::new(files, None, store(), Clock::start());
+        let error = web.current().await.map(drop).unwrap_err().to_string();
+        assert!(error.contains("cert.pem"), "{error}");
+        write("a.example.org");
+        let first = web.current().await.unwrap();
+        write("b.example.org");
+        web.0.state.lock().await.looked = None;
+        let second = web.current().await.unwrap();
+        assert_ne!(first.fingerprint, second.fingerprint);
+        fs::write(&certificate, "half a file").unwrap();
+        web.0.state.lock().await.looked = None;
+        assert_eq!(web.current().await.unwrap().fingerprint, second.fingerprint);
+    }
+
+    fn pem(label: &str, der: &[u8]) -> String {
+        let text = data_encoding::BASE64.encode(der);
+        let lines: Vec<_> = text.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
+        format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
+    }
+}

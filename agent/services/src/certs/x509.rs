@@ -1,0 +1,161 @@
+//! Keys, requests and certificates (RFC 5280), as texts in PEM. Errors are words for people.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use data_encoding::{BASE64, BASE64URL_NOPAD, HEXLOWER};
+use peerage_model::certs::{KeyType, Leaf};
+use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+use rsa::pkcs8::EncodePrivateKey as _;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use sha2::{Digest as _, Sha256};
+use x509_parser::error::X509Error;
+use x509_parser::prelude::{GeneralName, ParsedExtension, X509Certificate};
+use x509_parser::public_key::PublicKey;
+
+/// How many certificates a chain may have.
+const CHAIN_MAX: usize = 10;
+
+/// Makes a private key, in PKCS #8. An RSA key takes up to seconds.
+pub fn generate(kind: KeyType) -> Result<String, String> {
+    let ecdsa = |curve| Ok(KeyPair::generate_for(curve).map_err(unmade)?.serialize_pem());
+    let bits = match kind {
+        KeyType::P256 => return ecdsa(&rcgen::PKCS_ECDSA_P256_SHA256),
+        KeyType::P384 => return ecdsa(&rcgen::PKCS_ECDSA_P384_SHA384),
+        KeyType::Rsa2048 => 2048,
+        KeyType::Rsa3072 => 3072,
+        KeyType::Rsa4096 => 4096,
+    };
+    let key = rsa::PrivateKey::new(&mut rand::rng(), bits).map_err(unmade)?;
+    Ok(pem("PRIVATE KEY", key.to_pkcs8_der().map_err(unmade)?.as_bytes()))
+}
+
+/// The id of a private key: the first half of the SHA-256 of its public key.
+pub fn key_id(key: &str) -> Result<String, String> {
+    let der = PrivateKeyDer::from_pem_slice(key.as_bytes());
+    let der = der.map_err(|_| "the key is no private key in PEM, or it has a password")?;
+    let key = rustls::crypto::ring::sign::any_supported_type(&der).ok();
+    let id = key.and_then(|key| Some(id_of(&key.public_key()?)));
+    id.ok_or_else(|| {
+        "the key is not RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519".to_owned()
+    })
+}
+
+fn id_of(public_key: &[u8]) -> String {
+    HEXLOWER.encode(&Sha256::digest(public_key)[..16])
+}
+
+/// A certificate request (RFC 2986), in DER.
+pub(super) fn request(key: &str, names: &[String]) -> Result<Vec<u8>, String> {
+    let mut parameters = CertificateParams::new(names).map_err(unmade)?;
+    parameters.distinguished_name = DistinguishedName::new();
+    let request = parameters.serialize_request(&KeyPair::from_pem(key).map_err(unmade)?);
+    Ok(request.map_err(unmade)?.der().to_vec())
+}
+
+/// A leaf and the certificates after it, which belong to a key and to each other.
+pub struct Chain {
+    /// What the leaf says.
+    pub leaf: Leaf,
+    /// The type of its key, or the nearest one that peerage makes.
+    pub key_type: KeyType,
+    /// The certificates, and nothing else.
+    pub pem: String,
+}
+
+impl Chain {
+    /// Reads a chain, and checks it against its key.
+    pub fn checked(chain: &str, key: &str) -> Result<Self, String> {
+        let all = certificates(chain)?;
+        let parsed = all.iter().map(|der| parse(der)).collect::<Result<Vec<_>, _>>()?;
+        if id_of(parsed[0].public_key().raw) != key_id(key)? {
+            return Err("the first certificate is not that of the key".to_owned());
+        }
+        for pair in parsed.windows(2) {
+            let verdict = pair[0].verify_signature(Some(pair[1].public_key()));
+            if verdict.is_err_and(|error| error != X509Error::SignatureUnsupportedAlgorithm) {
+                return Err(
+                    "the chain is broken: each certificate must be signed by the next".into()
+                );
+            }
+        }
+        let key_type = match parsed[0].public_key().parsed() {
+            Ok(PublicKey::RSA(key)) if key.key_size() > 3072 => KeyType::Rsa4096,
+            Ok(PublicKey::RSA(key)) if key.key_size() > 2048 => KeyType::Rsa3072,
+            Ok(PublicKey::RSA(_)) => KeyType::Rsa2048,
+            Ok(PublicKey::EC(key)) if key.key_size() > 256 => KeyType::P384,
+            _ => KeyType::P256,
+        };
+        let pem = all.iter().map(|der| pem("CERTIFICATE", der)).collect();
+        Ok(Self { leaf: leaf(&all[0])?, key_type, pem })
+    }
+}
+
+/// The certificates in a text; at least one.
+pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    let all = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>().ok();
+    all.filter(|all| (1..=CHAIN_MAX).contains(&all.len()))
+        .ok_or_else(|| format!("1 to {CHAIN_MAX} certificates in PEM were expected"))
+}
+
+/// What a certificate in DER says.
+pub fn leaf(der: &[u8]) -> Result<Leaf, String> {
+    let certificate = parse(der)?;
+    let (mut names, mut renewal_id) = (BTreeSet::new(), None);
+    for extension in certificate.extensions() {
+        match extension.parsed_extension() {
+            ParsedExtension::SubjectAlternativeName(all) => {
+                names.extend(all.general_names.iter().filter_map(name));
+            }
+            ParsedExtension::AuthorityKeyIdentifier(authority) => {
+                renewal_id = authority.key_identifier.as_ref().map(|id| {
+                    [id.0, certificate.raw_serial()].map(|it| BASE64URL_NOPAD.encode(it)).join(".")
+                });
+            }
+            _ => {}
+        }
+    }
+    let issuer = certificate.issuer().iter_common_name().find_map(|name| name.as_str().ok());
+    let validity = certificate.validity();
+    let [from_ms, until_ms] = [validity.not_before, validity.not_after]
+        .map(|time| u64::try_from(time.timestamp()).unwrap_or(0) * 1000);
+    Ok(Leaf {
+        serial: HEXLOWER.encode(&certificate.serial.to_bytes_be()),
+        names: names.into_iter().collect(),
+        issuer: issuer.unwrap_or_default().replace(char::is_control, " "),
+        from_ms,
+        until_ms,
+        renewal_id,
+    })
+}
+
+/// The SHA-256 of a certificate in DER, as browsers show it: `AB:CD:...`.
+pub fn fingerprint(der: &[u8]) -> String {
+    Vec::from_iter(Sha256::digest(der).iter().map(|byte| format!("{byte:02X}"))).join(":")
+}
+
+fn name(name: &GeneralName) -> Option<String> {
+    match *name {
+        GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            Some(v4.or(<[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?.to_string())
+        }
+        _ => None,
+    }
+}
+
+fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
+    let parsed = x509_parser::parse_x509_certificate(der);
+    Ok(parsed.map_err(|error| format!("a certificate cannot be read: {error}"))?.1)
+}
+
+fn pem(label: &str, der: &[u8]) -> String {
+    let lines: String = der.chunks(48).map(|line| BASE64.encode(line) + "\n").collect();
+    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
+}
+
+pub(super) fn unmade(error: impl std::fmt::Display) -> String {
+    format!("a key or a certificate cannot be made: {error}")
+}

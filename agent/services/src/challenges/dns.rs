@@ -1,0 +1,245 @@
+//! Reads DNS as a CA does: at the authoritative servers, where no cache hides a change.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use hickory_proto::op::{Message, Query, ResponseCode};
+use hickory_proto::rr::{Name, RData, RecordType};
+use peerage_model::certs::Plugin;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::transport::exchange;
+
+const PORT: u16 = 53;
+
+/// How long a server may take, and after how long the next one is asked as well.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+const NEXT_SERVER_AFTER: Duration = Duration::from_millis(200);
+
+/// How many name servers of a zone are asked, and how many CNAMEs in a row are followed.
+const SERVERS_MAX: usize = 16;
+const CNAMES_MAX: usize = 8;
+
+/// Why DNS gave no records.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DnsError {
+    #[error(
+        "the name server {0} does not answer ({1}): check it, or set `resolvers` and `nameservers` of the plugin"
+    )]
+    Silent(SocketAddr, io::Error),
+    #[error("the name server {0} does not serve this name")]
+    NotServed(SocketAddr),
+    #[error("the name server {0} answers {code}", code = mnemonic(*.1))]
+    Failed(SocketAddr, ResponseCode),
+    #[error("more than {CNAMES_MAX} CNAME records follow each other: look for a loop")]
+    Loop,
+}
+
+/// The name servers of a plugin. It remembers delegations, so it is made anew for each use.
+pub(super) struct Dns {
+    /// Never empty.
+    resolvers: Vec<SocketAddr>,
+    nameservers: Vec<SocketAddr>,
+    /// The servers of each name that was asked for NS; none where no zone begins there.
+    zones: Mutex<BTreeMap<Name, Vec<SocketAddr>>>,
+}
+
+impl Dns {
+    pub(super) async fn of(plugin: &Plugin) -> Self {
+        let mut resolvers = plugin.resolvers.clone();
+        if resolvers.is_empty() {
+            let file = tokio::fs::read_to_string("/etc/resolv.conf").await;
+            resolvers = resolvers_in(&file.unwrap_or_default());
+        }
+        Self { resolvers, nameservers: plugin.nameservers.clone(), zones: Mutex::default() }
+    }
+
+    /// Takes these servers as the authoritative ones.
+    pub(super) fn with_nameservers(self, nameservers: Vec<SocketAddr>) -> Self {
+        Self { nameservers, ..self }
+    }
+
+    /// The name at the end of all CNAMEs, and its records of this type.
+    pub(super) async fn follow(
+        &self,
+        name: &Name,
+        kind: RecordType,
+    ) -> Result<(Name, Vec<RData>), DnsError> {
+        let mut name = name.clone();
+        for _ in 0..=CNAMES_MAX {
+            let servers = self.servers_of(&name).await;
+            let reply = match query_any(&servers, &name, kind).await {
+                // A CNAME may leave the plugin's servers, and a firewall may allow only the resolvers.
+                Err(error @ (DnsError::NotServed(_) | DnsError::Silent(..)))
+                    if servers != self.resolvers =>
+                {
+                    query_any(&self.resolvers, &name, kind).await.map_err(|_| error)?
+                }
+                reply => reply?,
+            };
+            match records(&reply, &name, RecordType::CNAME).pop() {
+                Some(RData::CNAME(target)) => name = target.0,
+                _ => return Ok((name.clone(), records(&reply, &name, kind))),
+            }
+        }
+        Err(DnsError::Loop)
+    }
+
+    /// The addresses of a host, IPv6 first as a CA prefers them; at least one.
+    pub(super) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+        if let Ok(ip) = host.parse() {
+            return Ok(vec![ip]);
+        }
+        let name = parse_name(host)?;
+        let both = tokio::try_join!(
+            self.follow(&name, RecordType::AAAA),
+            self.follow(&name, RecordType::A)
+        );
+        let ((_, six), (_, four)) = both.map_err(|error| error.to_string())?;
+        let addresses: Vec<_> = six.iter().chain(&four).filter_map(RData::ip_addr).collect();
+        if addresses.is_empty() {
+            return Err(format!("{host} has no A or AAAA record: add one that points to a node"));
+        }
+        Ok(addresses)
+    }
+
+    /// The authoritative servers of a name, or the resolvers where none is found.
+    pub(super) async fn servers_of(&self, name: &Name) -> Vec<SocketAddr> {
+        if !self.nameservers.is_empty() {
+            return self.nameservers.clone();
+        }
+        for zone in ancestry(name) {
+            let known = self.zones.lock().await.get(&zone).cloned();
+            let servers = match known {
+                Some(servers) => servers,
+                None => self.delegation(&zone).await,
+            };
+            self.zones.lock().await.insert(zone, servers.clone());
+            if !servers.is_empty() {
+                return servers;
+            }
+        }
+        self.resolvers.clone()
+    }
+
+    /// The servers to ask for a zone; none where no zone begins at this name.
+    async fn delegation(&self, zone: &Name) -> Vec<SocketAddr> {
+        let hosts = match query_any(&self.resolvers, zone, RecordType::NS).await {
+            // This resolver is an authoritative server, and could not resolve the names of the others.
+            Ok(reply) if reply.authoritative && !reply.recursion_available => {
+                return self.resolvers.clone();
+            }
+            Ok(reply) => records(&reply, zone, RecordType::NS),
+            Err(DnsError::Silent(..)) => return self.resolvers.clone(),
+            Err(_) => Vec::new(),
+        };
+        let mut queries = Vec::new();
+        for host in hosts.iter().take(SERVERS_MAX) {
+            let RData::NS(host) = host else { continue };
+            let kinds = [RecordType::A, RecordType::AAAA];
+            queries.extend(kinds.map(|kind| query_any(&self.resolvers, &host.0, kind)));
+        }
+        let answers = join_all(queries).await.into_iter().flatten().flat_map(|reply| reply.answers);
+        let addresses = answers.filter_map(|record| record.data.ip_addr());
+        let mut servers: Vec<_> = addresses.map(|ip| SocketAddr::new(ip, PORT)).collect();
+        servers.sort();
+        servers.dedup();
+        servers.truncate(SERVERS_MAX);
+        if servers.is_empty() && !hosts.is_empty() { self.resolvers.clone() } else { servers }
+    }
+}
+
+/// Asks one server. A name that does not exist is a reply without records.
+pub(super) async fn query(
+    server: SocketAddr,
+    name: &Name,
+    kind: RecordType,
+) -> Result<Message, DnsError> {
+    let mut message = Message::query();
+    message.metadata.recursion_desired = true;
+    message.add_query(Query::query(name.clone(), kind));
+    let asking = async {
+        let reply =
+            exchange(server, &message.to_vec().map_err(io::Error::other)?, QUERY_TIMEOUT).await?;
+        Message::from_vec(&reply).map_err(io::Error::other)
+    };
+    let reply = asking.await.map_err(|error| DnsError::Silent(server, error))?;
+    let has = |kind| reply.authorities.iter().any(|record| record.record_type() == kind);
+    let is_referral = reply.answers.is_empty()
+        && !reply.authoritative
+        && has(RecordType::NS)
+        && !has(RecordType::SOA);
+    match reply.response_code {
+        ResponseCode::NoError if is_referral => Err(DnsError::NotServed(server)),
+        ResponseCode::NoError | ResponseCode::NXDomain => Ok(reply),
+        ResponseCode::Refused => Err(DnsError::NotServed(server)),
+        code => Err(DnsError::Failed(server, code)),
+    }
+}
+
+/// The first good reply of these servers, of which there is at least one.
+async fn query_any(
+    servers: &[SocketAddr],
+    name: &Name,
+    kind: RecordType,
+) -> Result<Message, DnsError> {
+    let (mut unasked, mut asked) = (servers.iter(), FuturesUnordered::new());
+    loop {
+        asked.extend(unasked.next().map(|server| query(*server, name, kind)));
+        let Ok(reply) = timeout(NEXT_SERVER_AFTER, asked.next()).await else { continue };
+        let reply = reply.expect("the loop ends with the last reply");
+        if reply.is_ok() || asked.len() + unasked.len() == 0 {
+            return reply;
+        }
+    }
+}
+
+/// The answers of a reply that have this name and type.
+pub(super) fn records(reply: &Message, name: &Name, kind: RecordType) -> Vec<RData> {
+    let matching =
+        reply.answers.iter().filter(|one| one.name == *name && one.record_type() == kind);
+    matching.map(|record| record.data.clone()).collect()
+}
+
+/// A name and its parents, without the root.
+pub(super) fn ancestry(name: &Name) -> Vec<Name> {
+    (1..=name.iter().count()).rev().map(|labels| name.trim_to(labels)).collect()
+}
+
+pub(super) fn parse_name(text: &str) -> Result<Name, String> {
+    let mut name =
+        Name::from_ascii(text).map_err(|error| format!("{text} is no DNS name: {error}"))?;
+    name.set_fqdn(true);
+    Ok(name)
+}
+
+/// The name at which a CA looks for the TXT record of a domain.
+pub(super) fn challenge_name(domain: &str) -> Result<Name, String> {
+    parse_name(&format!("_acme-challenge.{domain}"))
+}
+
+/// A name without its final dot.
+pub(super) fn shown(name: &Name) -> String {
+    name.to_lowercase().to_ascii().trim_end_matches('.').to_owned()
+}
+
+/// A code as name servers write it in their logs, such as `SERVFAIL`.
+pub(super) fn mnemonic(code: impl std::fmt::Debug) -> String {
+    format!("{code:?}").to_uppercase()
+}
+
+/// The servers of a `resolv.conf`; the local one where it names none, as for the C library.
+pub(super) fn resolvers_in(file: &str) -> Vec<SocketAddr> {
+    let server = |line: &str| {
+        let address = line.strip_prefix("nameserver")?.split_whitespace().next()?;
+        Some(SocketAddr::new(address.parse().ok()?, PORT))
+    };
+    let servers: Vec<_> = file.lines().filter_map(server).collect();
+    if servers.is_empty() { vec![(Ipv4Addr::LOCALHOST, PORT).into()] } else { servers }
+}

@@ -1,0 +1,158 @@
+//! Asks one address for an http-01 challenge as a CA does (RFC 8555, section 8.3).
+//!
+//! The address may be any server in this node's networks, so no message quotes a body.
+
+use std::net::{IpAddr, SocketAddr};
+
+use bytes::Bytes;
+use futures_util::future::select_ok;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::header::{ACCEPT, HOST, LOCATION, USER_AGENT};
+use hyper::{Request, StatusCode, Uri};
+use peerage_model::certs::Challenge;
+use peerage_model::certs::challenge::{WELL_KNOWN, key_authorization};
+use peerage_types::address::bracketed;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+
+use super::dns::Dns;
+use super::transport::lacks_route;
+use crate::outside::{Http, Outside};
+
+const REDIRECTS_MAX: usize = 10;
+const BODY_BYTES_MAX: usize = 1024;
+
+const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
+
+/// How many addresses of a name are asked.
+pub(super) const ADDRESSES_MAX: usize = 32;
+
+/// Why a check did not pass.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Fault {
+    #[error("not checked: this node has no IPv6 route to it")]
+    NoRoute,
+    #[error("{0}")]
+    Wrong(String),
+}
+
+impl<T: Into<String>> From<T> for Fault {
+    fn from(why: T) -> Self {
+        Self::Wrong(why.into())
+    }
+}
+
+enum Served {
+    /// The body; empty where it is too long or breaks off.
+    Body(Bytes),
+    Redirect(String),
+}
+
+/// Checks that an address serves the key authorization. The caller bounds the time.
+pub(super) async fn fetch(
+    dns: &Dns,
+    address: SocketAddr,
+    challenge: &Challenge,
+    thumbprint: &str,
+) -> Result<(), Fault> {
+    let Challenge { name, token } = challenge;
+    let is_public = address.port() == HTTP_PORT;
+    let port = if is_public { String::new() } else { format!(":{}", address.port()) };
+    let url = format!("http://{}{port}{WELL_KNOWN}{token}", bracketed(name));
+    let mut url: Uri = url.parse().map_err(|_| format!("{name} is no host name"))?;
+    let stream = match TcpStream::connect(address).await {
+        Err(error) if lacks_route(address, &error) => return Err(Fault::NoRoute),
+        stream => stream.map_err(|error| {
+            format!("no connection: {error}; check the DNS record and the firewall")
+        })?,
+    };
+    let mut served = get(stream, &url).await?;
+    for _ in 0..REDIRECTS_MAX {
+        let Served::Redirect(location) = &served else { break };
+        url = redirected(&url, location)
+            .ok_or("it redirects to something that is no HTTP address")?;
+        let (host, port) = endpoint(&url);
+        if is_public && ![HTTP_PORT, HTTPS_PORT].contains(&port) {
+            return Err(
+                format!("it redirects to port {port}: a CA follows only to 80 and 443").into()
+            );
+        }
+        let same_server = host.eq_ignore_ascii_case(name).then_some(address.ip());
+        let followed = follow(dns, &url, same_server).await;
+        served =
+            followed.map_err(|why| format!("after a redirect to {host}, port {port}: {why}"))?;
+    }
+    match served {
+        Served::Body(body)
+            if body.trim_ascii_end() == key_authorization(token, thumbprint).as_bytes() =>
+        {
+            Ok(())
+        }
+        Served::Body(_) => {
+            Err("the answer is not the key authorization: another server answers there".into())
+        }
+        Served::Redirect(_) => Err(format!("it redirects more than {REDIRECTS_MAX} times").into()),
+    }
+}
+
+async fn follow(dns: &Dns, url: &Uri, same_server: Option<IpAddr>) -> Result<Served, String> {
+    let (host, port) = endpoint(url);
+    let addresses = match same_server {
+        Some(ip) => vec![ip],
+        None => dns.addresses(host).await?,
+    };
+    let connect = |ip| Box::pin(TcpStream::connect(SocketAddr::new(ip, port)));
+    let connecting = select_ok(addresses.into_iter().take(ADDRESSES_MAX).map(connect));
+    let (stream, _) = connecting.await.map_err(|error| format!("no connection: {error}"))?;
+    if url.scheme_str() != Some("https") {
+        return get(stream, url).await;
+    }
+    let stream = Outside::default().secure_any(stream, host).await;
+    get(stream.map_err(|error| format!("TLS failed: {error}"))?, url).await
+}
+
+async fn get(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    url: &Uri,
+) -> Result<Served, String> {
+    let request = Request::get(url.path_and_query().map_or("/", |path| path.as_str()))
+        .header(HOST, url.authority().map_or("", |authority| authority.as_str()))
+        .header(USER_AGENT, concat!("peerage/", env!("CARGO_PKG_VERSION")))
+        .header(ACCEPT, "*/*")
+        .body(Full::<Bytes>::default())
+        .map_err(|error| error.to_string())?;
+    let silent = |error: hyper::Error| format!("the server gave no answer: {error}");
+    let mut http = Http::over(stream).await.map_err(silent)?;
+    let (head, body) = http.send(request).await.map_err(silent)?.into_parts();
+    match (head.status, head.headers.get(LOCATION).and_then(|value| value.to_str().ok())) {
+        (StatusCode::OK, _) => {
+            let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
+            Ok(Served::Body(body.map(|body| body.to_bytes()).unwrap_or_default()))
+        }
+        (status, Some(location)) if status.is_redirection() => {
+            Ok(Served::Redirect(location.into()))
+        }
+        (status, _) => {
+            Err(format!("the server answered {status}: check how it serves {WELL_KNOWN}"))
+        }
+    }
+}
+
+fn endpoint(url: &Uri) -> (&str, u16) {
+    let usual = if url.scheme_str() == Some("https") { HTTPS_PORT } else { HTTP_PORT };
+    (url.host().unwrap_or_default().trim_matches(['[', ']']), url.port_u16().unwrap_or(usual))
+}
+
+/// Where a `Location` leads from a URL; `None` unless that is http or https.
+pub(super) fn redirected(from: &Uri, location: &str) -> Option<Uri> {
+    let (scheme, authority, path) = (from.scheme_str()?, from.authority()?, from.path());
+    let url = match location {
+        _ if location.starts_with("//") => format!("{scheme}:{location}"),
+        _ if location.starts_with('/') => format!("{scheme}://{authority}{location}"),
+        _ if location.starts_with('?') => format!("{scheme}://{authority}{path}{location}"),
+        _ if location.split(['/', '?']).next()?.contains(':') => location.to_owned(),
+        _ => format!("{scheme}://{authority}{}/{location}", path.rsplit_once('/')?.0),
+    };
+    url.parse().ok().filter(|url: &Uri| matches!(url.scheme_str(), Some("http" | "https")))
+}

@@ -1,0 +1,235 @@
+//! The leases under which this node answers http-01. A listener or a file exists only while a lease needs it.
+//!
+//! A lease does not depend on the connection to the node that asked for it: the CA may be on its way already.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_helper::Hands;
+use peerage_model::certs::challenge::{NAMES_MAX, key_authorization};
+use peerage_model::certs::{Method, Plugin};
+use peerage_model::hands::Request;
+use peerage_types::id::NodeId;
+use tokio::net::TcpListener;
+use tokio::sync::{Mutex, Notify};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::listener::{Answers, Listener};
+
+/// How long a lease outlasts the pre-flight: the time that the CA has to validate.
+pub(super) const VALIDATION_MAX: Duration = Duration::from_secs(300);
+
+/// How many leases a node grants in all, and to one member.
+const LEASES_MAX: usize = 1024;
+pub(super) const LEASES_EACH_MAX: usize = 256;
+
+/// How many files a lease holds: those of an order, and of one that replaces it.
+const FILES_MAX: usize = 2 * NAMES_MAX;
+
+/// How many closed leases are remembered.
+const CLOSED_MAX: usize = 64;
+
+/// How long the hands may take for a port or a file.
+const HANDS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The member that asked for a lease, and its number for it.
+type LeaseId = (NodeId, u64);
+
+pub(super) struct Leases {
+    hands: Hands,
+    /// Held while ports and files change, so that a lease that ends cannot undo the work of one that begins.
+    table: Mutex<Table>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct Table {
+    /// Oldest first.
+    leases: Vec<Lease>,
+    listeners: BTreeMap<Place, Listener>,
+    /// Each question has its own stream, so a close can overtake its lease.
+    closed: VecDeque<LeaseId>,
+}
+
+struct Lease {
+    id: LeaseId,
+    place: Place,
+    answers: Arc<Answers>,
+    /// The tokens whose files may exist.
+    files: BTreeSet<String>,
+    until: Instant,
+}
+
+/// Where a node answers.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    Standalone,
+    Proxy(SocketAddr),
+    Webroot(PathBuf),
+}
+
+impl Leases {
+    pub(super) fn new(hands: Hands) -> Self {
+        Self { hands, table: Mutex::default(), changed: Notify::new() }
+    }
+
+    /// Begins or renews a lease, and writes the files of the tokens if the plugin has a webroot.
+    pub(super) async fn grant(
+        &self,
+        id: LeaseId,
+        plugin: &Plugin,
+        answers: Answers,
+        tokens: Vec<String>,
+    ) -> Result<(), String> {
+        let place = match &plugin.method {
+            Method::Standalone => Place::Standalone,
+            Method::Proxy { listen } => Place::Proxy(*listen),
+            Method::Webroot { path } => Place::Webroot(path.clone()),
+            Method::Rfc2136 { .. } | Method::Exec { .. } => {
+                return Err("the plugin is for dns-01".into());
+            }
+        };
+        let mut table = self.table.lock().await;
+        let until =
+            Instant::now() + Duration::from_secs(plugin.self_check_timeout) + VALIDATION_MAX;
+        let known = table.leases.iter().position(|lease| lease.id == id && lease.place == place);
+        let index = known.unwrap_or(table.leases.len());
+        if known.is_none() {
+            table.admit(id)?;
+            if !table.listeners.contains_key(&place)
+                && let Some(listener) = self.listen(&place).await?
+            {
+                table.listeners.insert(place.clone(), listener);
+            }
+            let (answers, files) = (Arc::new(answers), BTreeSet::new());
+            table.leases.push(Lease { id, place, answers, files, until });
+            table.tell_listeners();
+        }
+        let lease = &mut table.leases[index];
+        lease.until = until;
+        self.changed.notify_one();
+        let Place::Webroot(root) = &lease.place else { return Ok(()) };
+        for token in tokens {
+            if lease.files.len() >= FILES_MAX {
+                return Err(format!("an order may write only {FILES_MAX} files"));
+            }
+            let text = key_authorization(&token, &lease.answers.thumbprint);
+            lease.files.insert(token.clone());
+            self.set_file(root, token, Some(text)).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes files from the plugin's webroot, also those that an earlier start of the agent wrote.
+    pub(super) async fn withdraw(&self, plugin: &Plugin, tokens: Vec<String>) {
+        let Method::Webroot { path } = &plugin.method else { return };
+        let (mut table, place) = (self.table.lock().await, Place::Webroot(path.clone()));
+        if self.remove_files(path, &tokens).await {
+            for lease in table.leases.iter_mut().filter(|lease| lease.place == place) {
+                lease.files.retain(|token| !tokens.contains(token));
+            }
+        }
+    }
+
+    pub(super) async fn close(&self, id: LeaseId) {
+        let mut table = self.table.lock().await;
+        table.closed.push_front(id);
+        table.closed.truncate(CLOSED_MAX);
+        self.changed.notify_one();
+        self.end(&mut table, |lease| lease.id == id).await;
+    }
+
+    /// Ends each lease at its time. It never returns.
+    pub(super) async fn expire(&self) {
+        loop {
+            let mut table = self.table.lock().await;
+            self.end(&mut table, |lease| lease.until <= Instant::now()).await;
+            let next = table.leases.iter().map(|lease| lease.until).min();
+            drop(table);
+            match next {
+                Some(next) => timeout_at(next, self.changed.notified()).await.unwrap_or_default(),
+                None => self.changed.notified().await,
+            }
+        }
+    }
+
+    async fn end(&self, table: &mut Table, is_over: impl Fn(&Lease) -> bool) {
+        while let Some(index) = table.leases.iter().position(&is_over) {
+            let Lease { place, mut files, .. } = table.leases.remove(index);
+            table.tell_listeners();
+            if let Place::Webroot(root) = &place {
+                // A node that took the order over needs the same files.
+                files.retain(|token| table.at(&place).all(|lease| !lease.files.contains(token)));
+                self.remove_files(root, &Vec::from_iter(files)).await;
+            } else if table.at(&place).count() == 0
+                && let Some(listener) = table.listeners.remove(&place)
+            {
+                listener.stop().await;
+            }
+        }
+    }
+
+    async fn listen(&self, place: &Place) -> Result<Option<Listener>, String> {
+        let socket = match place {
+            Place::Webroot(_) => return Ok(None),
+            Place::Standalone => TcpListener::from_std(in_time(self.hands.listen()).await?)
+                .map_err(|error| format!("the socket from the hands is unusable: {error}"))?,
+            Place::Proxy(address) => TcpListener::bind(address).await.map_err(|error| {
+                format!("it cannot listen on {address}: {error}; change `listen` of the plugin")
+            })?,
+        };
+        Ok(Some(Listener::start(socket, matches!(place, Place::Proxy(_)))))
+    }
+
+    /// Tells whether all files are gone.
+    async fn remove_files(&self, root: &Path, tokens: &[String]) -> bool {
+        for token in tokens {
+            if let Err(why) = self.set_file(root, token.clone(), None).await {
+                // This is usual on a node that does not allow the webroot.
+                tracing::debug!("a challenge is not removed from {}: {why}", root.display());
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn set_file(
+        &self,
+        root: &Path,
+        token: String,
+        text: Option<String>,
+    ) -> Result<bool, String> {
+        in_time(self.hands.ask(&Request::Webroot { root: root.to_owned(), token, text })).await
+    }
+}
+
+impl Table {
+    fn admit(&self, id: LeaseId) -> Result<(), &'static str> {
+        let of_asker = self.leases.iter().filter(|lease| lease.id.0 == id.0).count();
+        if self.closed.contains(&id) {
+            Err("the order has ended")
+        } else if self.leases.len() >= LEASES_MAX || of_asker >= LEASES_EACH_MAX {
+            Err("it answers for too many orders: try again later")
+        } else {
+            Ok(())
+        }
+    }
+
+    fn at(&self, place: &Place) -> impl Iterator<Item = &Lease> {
+        self.leases.iter().filter(move |lease| lease.place == *place)
+    }
+
+    fn tell_listeners(&self) {
+        for (place, listener) in &self.listeners {
+            listener.answer(self.at(place).map(|lease| lease.answers.clone()).collect());
+        }
+    }
+}
+
+async fn in_time<T>(asking: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    let silent = "its hands do not answer: see `systemctl status peerage-hands`";
+    timeout(HANDS_TIMEOUT, asking).await.map_err(|_| silent)?
+}

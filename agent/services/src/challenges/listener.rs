@@ -1,0 +1,117 @@
+//! The port that a CA asks for http-01. It answers any token for the leased hosts, and serves nothing else.
+//!
+//! The answer follows from the token and the account's thumbprint, so a node need not learn the token in time.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::future::ready;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
+use hyper::http::uri::Authority;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use peerage_model::certs::challenge::{WELL_KNOWN, is_token, key_authorization};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+/// How many connections are open. One more ends the oldest, so idle strangers cannot keep the CA out.
+pub(super) const CONNECTIONS_MAX: usize = 128;
+
+/// How long a connection lasts, and how long its request may be.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_BYTES_MAX: usize = 8 * 1024;
+
+/// How long to wait after `accept` failed, as it does without free descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The hosts of one lease, and the account that they are proved for.
+pub(super) struct Answers {
+    pub(super) hosts: Vec<String>,
+    pub(super) thumbprint: String,
+}
+
+/// The answers of all leases on a port, oldest first.
+type Leased = Vec<Arc<Answers>>;
+
+pub(super) struct Listener {
+    leased: watch::Sender<Leased>,
+    task: AbortOnDropHandle<()>,
+}
+
+impl Listener {
+    pub(super) fn start(socket: TcpListener, is_proxied: bool) -> Self {
+        let (leased, seen) = watch::channel(Vec::new());
+        Self {
+            leased,
+            task: AbortOnDropHandle::new(tokio::spawn(accept(socket, seen, is_proxied))),
+        }
+    }
+
+    pub(super) fn answer(&self, leased: Leased) {
+        self.leased.send_replace(leased);
+    }
+
+    /// Returns when the port is free.
+    pub(super) async fn stop(self) {
+        self.task.abort();
+        let _ = self.task.await;
+    }
+}
+
+async fn accept(socket: TcpListener, leased: watch::Receiver<Leased>, is_proxied: bool) {
+    let mut open: VecDeque<AbortOnDropHandle<()>> = VecDeque::new();
+    loop {
+        let Ok((stream, _)) = socket.accept().await else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let serving = tokio::spawn(serve(stream, leased.clone(), is_proxied));
+        open.retain(|connection| !connection.is_finished());
+        open.push_front(AbortOnDropHandle::new(serving));
+        open.truncate(CONNECTIONS_MAX);
+    }
+}
+
+async fn serve(stream: TcpStream, leased: watch::Receiver<Leased>, is_proxied: bool) {
+    let service = service_fn(move |request| {
+        let text = answer(&request, &leased.borrow(), is_proxied);
+        let status = if text.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
+        let mut response = Response::new(text.unwrap_or_default());
+        *response.status_mut() = status;
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        ready(Ok::<_, Infallible>(response))
+    });
+    let connection = http1::Builder::new()
+        .keep_alive(false)
+        .max_buf_size(REQUEST_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service);
+    // Strangers use this port, and their mistakes need no line in the log.
+    let _ = timeout(CONNECTION_TIMEOUT, connection).await;
+}
+
+fn answer(request: &Request<Incoming>, leased: &Leased, is_proxied: bool) -> Option<String> {
+    let token = request.uri().path().strip_prefix(WELL_KNOWN)?;
+    if !is_token(token) || ![Method::GET, Method::HEAD].contains(request.method()) {
+        return None;
+    }
+    let authority = Authority::try_from(request.headers().get(HOST)?.as_bytes()).ok()?;
+    let host = authority.host().trim_matches(['[', ']', '.']);
+    let named = leased.iter().rfind(|lease| lease.hosts.iter().any(|ours| is_same(ours, host)));
+    // A proxy may put its upstream into `Host`. The answer is still clear while one account orders.
+    let is_sole =
+        |one: &&Arc<Answers>| leased.iter().all(|other| other.thumbprint == one.thumbprint);
+    let lease = named.or_else(|| leased.last().filter(|one| is_proxied && is_sole(one)))?;
+    Some(key_authorization(token, &lease.thumbprint))
+}
+
+fn is_same(ours: &str, host: &str) -> bool {
+    ours.eq_ignore_ascii_case(host) || host.parse::<IpAddr>().is_ok_and(|ip| ours.parse() == Ok(ip))
+}

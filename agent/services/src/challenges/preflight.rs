@@ -1,0 +1,155 @@
+//! What this node sees when it looks for challenges as a CA would. A failed validation counts against the CA's
+//! limits, and a failed pre-flight does not.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use hickory_proto::rr::{Name, RData, RecordType};
+use peerage_model::certs::challenge::{Sighting, txt_value};
+use peerage_model::certs::{Caa, Challenge, Plugin};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use super::dns::{Dns, DnsError, ancestry, challenge_name, parse_name, query, records, shown};
+use super::fetch::{ADDRESSES_MAX, Fault, fetch};
+use super::transport::lacks_route;
+use super::{Claim, domain_of};
+
+/// How long a node looks for all challenges, and how long it asks one address.
+pub(super) const LOOK_TIMEOUT: Duration = Duration::from_secs(15);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How many names are looked at together.
+const NAMES_AT_ONCE: usize = 8;
+
+/// A target, and how its check ended.
+type Checked = (String, Result<(), Fault>);
+
+/// Looks once for each challenge.
+pub(super) async fn look(
+    plugin: &Plugin,
+    claim: &Claim,
+    challenges: &[Challenge],
+) -> Vec<Sighting> {
+    let look =
+        Look { plugin, claim, dns: Dns::of(plugin).await, turns: Semaphore::new(NAMES_AT_ONCE) };
+    join_all(challenges.iter().map(|challenge| look.at(challenge))).await.concat()
+}
+
+struct Look<'a> {
+    plugin: &'a Plugin,
+    claim: &'a Claim,
+    dns: Dns,
+    turns: Semaphore,
+}
+
+impl Look<'_> {
+    async fn at(&self, challenge: &Challenge) -> Vec<Sighting> {
+        let checking = async {
+            let _turn = self.turns.acquire().await;
+            // The future is large, so a name that waits for its turn does not hold one.
+            Box::pin(self.check(challenge)).await
+        };
+        let checked = timeout(LOOK_TIMEOUT, checking).await.unwrap_or_else(|_| {
+            let why = format!("the servers did not answer within {} s", LOOK_TIMEOUT.as_secs());
+            vec![(self.plugin.challenge_type().to_owned(), Err(why.into()))]
+        });
+        let sighting = |(target, outcome): Checked| Sighting {
+            name: challenge.name.clone(),
+            target,
+            is_blind: outcome == Err(Fault::NoRoute),
+            fault: outcome.err().map(|fault| fault.to_string()),
+        };
+        checked.into_iter().map(sighting).collect()
+    }
+
+    async fn check(&self, challenge: &Challenge) -> Vec<Checked> {
+        let (lookup, checked) = match self.plugin.is_dns() {
+            true => ("TXT", self.name_servers(challenge).await),
+            false => ("A and AAAA", self.addresses(challenge).await),
+        };
+        let mut checked = checked.unwrap_or_else(|why| vec![(lookup.to_owned(), Err(why.into()))]);
+        if !self.claim.caa_identities.is_empty() && challenge.name.parse::<IpAddr>().is_err() {
+            checked.push(("CAA".to_owned(), self.caa(&challenge.name).await.map_err(Fault::Wrong)));
+        }
+        checked
+    }
+
+    async fn addresses(&self, challenge: &Challenge) -> Result<Vec<Checked>, String> {
+        let ask = |ip| async move {
+            let address = SocketAddr::new(ip, self.plugin.port);
+            let fetching = fetch(&self.dns, address, challenge, &self.claim.thumbprint);
+            let silent = |_| Err("no answer in time: check the DNS record and the firewall".into());
+            (
+                format!("http://{address}"),
+                timeout(FETCH_TIMEOUT, fetching).await.unwrap_or_else(silent),
+            )
+        };
+        let addresses = self.dns.addresses(&challenge.name).await?;
+        Ok(join_all(addresses.into_iter().take(ADDRESSES_MAX).map(ask)).await)
+    }
+
+    async fn name_servers(&self, challenge: &Challenge) -> Result<Vec<Checked>, String> {
+        let name = challenge_name(domain_of(&challenge.name))?;
+        let followed = self.dns.follow(&name, RecordType::CNAME).await;
+        let (place, _) = followed.map_err(|error| error.to_string())?;
+        if let Some(alias) = &self.plugin.alias
+            && challenge_name(alias)? != place
+        {
+            let (name, alias) = (shown(&name), shown(&challenge_name(alias)?));
+            return Err(format!(
+                "{name} does not lead to the alias: add a CNAME record to {alias}"
+            ));
+        }
+        let value = txt_value(&challenge.token, &self.claim.thumbprint);
+        let servers = self.dns.servers_of(&place).await;
+        let mut checked =
+            join_all(servers.into_iter().map(|server| txt(server, &place, &value))).await;
+        // Most name servers have an address of each family, and one of them shows what they serve.
+        if checked.iter().any(|(_, outcome)| outcome.is_ok()) {
+            for (target, outcome) in checked.iter_mut().filter(|one| one.1 == Err(Fault::NoRoute)) {
+                (*target, *outcome) = (format!("{target} ({})", Fault::NoRoute), Ok(()));
+            }
+        }
+        Ok(checked)
+    }
+
+    /// Judges the nearest CAA records at or above a name (RFC 8659, section 3).
+    async fn caa(&self, name: &str) -> Result<(), String> {
+        for domain in ancestry(&parse_name(domain_of(name))?) {
+            let found: Vec<_> = match self.dns.follow(&domain, RecordType::CAA).await {
+                Ok((_, found)) => found.into_iter().filter_map(caa_of).collect(),
+                // The servers of a private zone know nothing above it.
+                Err(DnsError::NotServed(_)) => break,
+                Err(error) => return Err(format!("{}: {error}", shown(&domain))),
+            };
+            if !found.is_empty() {
+                let verdict = Caa::judge(&found, name, self.claim, self.plugin.challenge_type());
+                return verdict.map_err(|why| format!("{}: {why}", shown(&domain)));
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn txt(server: SocketAddr, place: &Name, value: &str) -> Checked {
+    let is_ours =
+        |data: &RData| matches!(data, RData::TXT(txt) if txt.txt_data.concat() == value.as_bytes());
+    let outcome = match query(server, place, RecordType::TXT).await {
+        Ok(reply) if records(&reply, place, RecordType::TXT).iter().any(is_ours) => Ok(()),
+        Ok(_) => Err(Fault::Wrong(format!(
+            "the value is missing at {}: raise `self-check-timeout` if this server is only late",
+            shown(place)
+        ))),
+        Err(DnsError::Silent(_, error)) if lacks_route(server, &error) => Err(Fault::NoRoute),
+        Err(error) => Err(error.to_string().into()),
+    };
+    (format!("TXT at {server}"), outcome)
+}
+
+fn caa_of(data: RData) -> Option<Caa> {
+    let RData::CAA(caa) = data else { return None };
+    let value = String::from_utf8_lossy(&caa.value).into_owned();
+    Some(Caa { is_critical: caa.issuer_critical, tag: caa.tag, value })
+}

@@ -1,0 +1,254 @@
+//! One order's proof, as the node that orders leads it.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use peerage_model::certs::challenge::{Question, Reply, Sighting, findings, is_token};
+use peerage_model::certs::{Challenge, Finding, Method, Plugin};
+use peerage_types::backoff::Backoff;
+use peerage_types::id::NodeId;
+use rand::seq::SliceRandom;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep_until};
+
+use super::preflight::{LOOK_TIMEOUT, look};
+use super::records::Records;
+use super::{Claim, Prover, not_for_this_node};
+
+/// How long a peer may take to confirm a lease. It goes on without the asker after that.
+const LEASE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a peer may take where the order does not need its reply.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// `publish` renews leases that are older than this.
+const RENEW_AFTER: Duration = Duration::from_secs(30);
+
+/// How many peers take part in the pre-flight, and among how many they are sought.
+const VANTAGE_PEERS_MAX: usize = 2;
+const CANDIDATES_MAX: usize = 4;
+
+/// The pauses between the rounds of a pre-flight.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(4));
+
+/// How many refusals of nodes a message quotes.
+const REFUSALS_SHOWN_MAX: usize = 3;
+
+/// A proof under way. If it is dropped without [`close`](Self::close), its leases expire by themselves.
+pub struct Proof {
+    prover: Prover,
+    plugin: Plugin,
+    claim: Claim,
+    id: u64,
+    opened: Instant,
+    /// For http-01: the last reply of each node that was asked for a lease.
+    replies: Mutex<BTreeMap<NodeId, Reply>>,
+    /// For dns-01.
+    records: Option<Records>,
+}
+
+impl Proof {
+    pub(super) async fn open(prover: Prover, plugin: Plugin, claim: Claim) -> Result<Self, String> {
+        if !plugin.lets_order(&prover.membership.me) {
+            return Err(not_for_this_node(&claim.plugin));
+        }
+        for name in &claim.names {
+            if plugin.is_dns() && name.parse::<IpAddr>().is_ok() {
+                return Err(format!(
+                    "dns-01 cannot prove the address {name}: use an http-01 plugin"
+                ));
+            }
+            if !plugin.is_dns() && name.starts_with("*.") {
+                return Err(format!(
+                    "http-01 cannot prove the wildcard {name}: use a dns-01 plugin"
+                ));
+            }
+        }
+        let records = Records::of(&prover.membership, &prover.hands, &plugin, &claim).await?;
+        let (id, opened, replies) = (rand::random(), Instant::now(), Mutex::default());
+        let proof = Self { prover, plugin, claim, id, opened, replies, records };
+        if proof.records.is_none()
+            && let Err(why) = proof.lease(&[]).await
+        {
+            proof.close().await;
+            return Err(why);
+        }
+        Ok(proof)
+    }
+
+    /// Makes the challenges visible. A second call does no harm.
+    ///
+    /// # Errors
+    /// No node can answer, or DNS was not changed. A part may be published: [`withdraw`](Self::withdraw) it.
+    pub async fn publish(&self, challenges: &[Challenge]) -> Result<(), String> {
+        if let Some(Challenge { name, .. }) = challenges.iter().find(|one| !is_token(&one.token)) {
+            return Err(format!("the CA's token for {name} is not base64url"));
+        }
+        if let Some(records) = &self.records {
+            return records.add(challenges).await;
+        }
+        let is_same_fleet = self.replies.lock().await.keys().eq(&self.answerers());
+        if is_same_fleet && self.files(challenges).is_empty() && self.opened.elapsed() < RENEW_AFTER
+        {
+            return Ok(());
+        }
+        self.lease(challenges).await
+    }
+
+    /// Looks for the challenges from this node and two peers, until no fault is left that waiting may cure. No
+    /// round begins after `patience`; the last one may end up to 16 seconds later.
+    pub async fn check(&self, challenges: &[Challenge], patience: Duration) -> Vec<Finding> {
+        let (deadline, mut round) = (Instant::now() + patience, 0);
+        let mut peers = self.vantage_peers().await;
+        loop {
+            let seen = self.look_from(&mut peers, challenges).await;
+            let is_final = seen.iter().all(|(_, one)| one.fault.is_none() || one.is_blind);
+            if is_final || Instant::now() >= deadline {
+                return self.explained(findings(&seen)).await;
+            }
+            sleep_until(deadline.min(Instant::now() + PAUSES.wait(round))).await;
+            round += 1;
+            // A node may have restarted or got its port meanwhile. The next round tells the outcome.
+            if self.records.is_none() && round.is_power_of_two() && Instant::now() < deadline {
+                let _ = self.lease(challenges).await;
+            }
+        }
+    }
+
+    /// Removes the records or files of the challenges, whichever node published them. A failure is logged.
+    pub async fn withdraw(&self, challenges: &[Challenge]) {
+        let tokens = self.files(challenges);
+        if let Some(records) = &self.records {
+            records.remove(challenges).await;
+        } else if !tokens.is_empty() {
+            let question = Question::Withdraw { plugin: self.claim.plugin.clone(), tokens };
+            self.ask_all(&self.answerers(), &question, SHORT_TIMEOUT).await;
+        }
+    }
+
+    /// Ends the leases. DNS records stay unless they were withdrawn.
+    pub async fn close(self) {
+        let asked: Vec<_> = self.replies.lock().await.keys().copied().collect();
+        self.ask_all(&asked, &Question::Close(self.id), SHORT_TIMEOUT).await;
+    }
+
+    async fn lease(&self, challenges: &[Challenge]) -> Result<(), String> {
+        let Claim { plugin, names: hosts, thumbprint, .. } = self.claim.clone();
+        let tokens = self.files(challenges);
+        let question = Question::Lease { id: self.id, plugin, hosts, thumbprint, tokens };
+        let replies = self.ask_all(&self.answerers(), &question, LEASE_TIMEOUT).await;
+        let is_granted = replies.iter().any(|(_, reply)| *reply == Reply::Done);
+        self.replies.lock().await.extend(replies);
+        if is_granted {
+            return Ok(());
+        }
+        let why = self.refusals().await.unwrap_or_else(|| "none of its `nodes` is alive".into());
+        Err(format!("no node can answer http-01 with the plugin {}: {why}", self.claim.plugin))
+    }
+
+    /// The nodes that should answer http-01, in the order of their ids.
+    fn answerers(&self) -> Vec<NodeId> {
+        let mut nodes = self.prover.membership.members.alive();
+        nodes.insert(self.prover.membership.me);
+        nodes.into_iter().filter(|node| self.plugin.is_for(node)).collect()
+    }
+
+    /// The tokens that need a file. A listener answers without knowing them.
+    fn files(&self, challenges: &[Challenge]) -> Vec<String> {
+        let is_webroot = matches!(self.plugin.method, Method::Webroot { .. });
+        let filed = challenges.iter().filter(|one| is_webroot && is_token(&one.token));
+        filed.map(|one| one.token.clone()).collect()
+    }
+
+    /// The first peers that reply to an empty check. A real check may take long, so it would not show silence soon.
+    async fn vantage_peers(&self) -> Vec<NodeId> {
+        let membership = &self.prover.membership;
+        let mut candidates = Vec::from_iter(membership.members.alive());
+        candidates.shuffle(&mut rand::rng());
+        candidates.sort_by_cached_key(|node| !membership.mesh.is_connected(*node));
+        let question = self.check_of(&[]);
+        let ask = |node| self.ask(node, &question, SHORT_TIMEOUT);
+        let mut replies: FuturesUnordered<_> =
+            candidates.into_iter().take(CANDIDATES_MAX).map(ask).collect();
+        let mut peers = Vec::new();
+        while peers.len() < VANTAGE_PEERS_MAX
+            && let Some((node, reply)) = replies.next().await
+        {
+            peers.extend(matches!(reply, Reply::Seen(_)).then_some(node));
+        }
+        peers
+    }
+
+    /// One round of the pre-flight. A peer that reports nothing is taken off the list.
+    async fn look_from(
+        &self,
+        peers: &mut Vec<NodeId>,
+        challenges: &[Challenge],
+    ) -> Vec<(String, Sighting)> {
+        let (membership, question) = (&self.prover.membership, self.check_of(challenges));
+        let (own, replies) = tokio::join!(
+            look(&self.plugin, &self.claim, challenges),
+            self.ask_all(peers, &question, LOOK_TIMEOUT + SHORT_TIMEOUT),
+        );
+        let (roster, mut seen) = (membership.roster(), Vec::new());
+        for (node, reply) in
+            [(membership.me, Reply::Seen(own).bounded())].into_iter().chain(replies)
+        {
+            match reply {
+                Reply::Seen(all) => {
+                    seen.extend(all.into_iter().map(|one| (roster.name_of(&node), one)))
+                }
+                Reply::Done | Reply::Refused(_) => peers.retain(|peer| *peer != node),
+            }
+        }
+        seen
+    }
+
+    fn check_of(&self, challenges: &[Challenge]) -> Question {
+        // The challenges carry the names.
+        let claim = Claim { names: Vec::new(), ..self.claim.clone() };
+        Question::Check { claim, challenges: challenges.to_vec() }
+    }
+
+    /// Adds the refusals of nodes to the faults of HTTP, which they may have caused.
+    async fn explained(&self, mut findings: Vec<Finding>) -> Vec<Finding> {
+        if let Some(refusals) = self.refusals().await {
+            let of_http = findings.iter_mut().filter(|one| one.target.starts_with("http"));
+            for fault in of_http.filter_map(|one| one.fault.as_mut()) {
+                *fault = format!("{fault} (nodes that do not answer: {refusals})");
+            }
+        }
+        findings
+    }
+
+    async fn refusals(&self) -> Option<String> {
+        let (replies, roster) = (self.replies.lock().await, self.prover.membership.roster());
+        let mut refusals = Vec::from_iter(replies.iter().filter_map(|(node, reply)| match reply {
+            Reply::Refused(why) => Some(format!("{}: {why}", roster.name_of(node))),
+            Reply::Done | Reply::Seen(_) => None,
+        }));
+        refusals.sort();
+        if refusals.len() > REFUSALS_SHOWN_MAX {
+            let more = refusals.split_off(REFUSALS_SHOWN_MAX).len();
+            refusals.push(format!("and {more} more"));
+        }
+        (!refusals.is_empty()).then(|| refusals.join("; "))
+    }
+
+    async fn ask_all(
+        &self,
+        nodes: &[NodeId],
+        question: &Question,
+        patience: Duration,
+    ) -> Vec<(NodeId, Reply)> {
+        join_all(nodes.iter().map(|node| self.ask(*node, question, patience))).await
+    }
+
+    async fn ask(&self, node: NodeId, question: &Question, patience: Duration) -> (NodeId, Reply) {
+        (node, self.prover.ask(node, question, patience).await)
+    }
+}

@@ -1,0 +1,144 @@
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use peerage_helper::Hands;
+use peerage_model::certs::Plugin;
+use peerage_model::certs::challenge::WELL_KNOWN;
+use peerage_types::id::NodeId;
+use peerage_types::identity::Keypair;
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+
+use super::dns::resolvers_in;
+use super::fetch::redirected;
+use super::leases::{LEASES_EACH_MAX, Leases, VALIDATION_MAX};
+use super::listener::{Answers, CONNECTIONS_MAX, Listener};
+
+#[tokio::test]
+async fn the_port_answers_any_token_of_a_leased_host_and_nothing_else() {
+    let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, listener) = (socket.local_addr().unwrap(), Listener::start(socket, false));
+    listener.answer(vec![answers("a.test", "one").into(), answers("::1", "one").into()]);
+    for host in ["a.test", "A.test.:80", "[0::1]:80"] {
+        assert_eq!(get(address, host, "x-_9").await, "x-_9.one");
+    }
+    for (host, token) in [("b.test", "x"), ("a.test", ""), ("a.test", "../x"), ("a.test", "%3c")] {
+        assert_eq!(get(address, host, token).await, "");
+    }
+}
+
+#[tokio::test]
+async fn the_newest_lease_wins_and_a_rewritten_host_needs_a_sole_account() {
+    let proxy = Proxy::new();
+    proxy.grant(1, 1, "old").await.unwrap();
+    proxy.grant(2, 1, "new").await.unwrap();
+    assert_eq!(get(proxy.address, "a.test", "x").await, "x.new");
+    assert_eq!(get(proxy.address, "upstream", "x").await, "");
+    proxy.leases.close((node(2), 1)).await;
+    assert_eq!(get(proxy.address, "upstream", "x").await, "x.old");
+}
+
+#[tokio::test]
+async fn leases_back_to_back_always_get_the_port() {
+    let proxy = Proxy::new();
+    for id in 1..20 {
+        let ((), granted) =
+            tokio::join!(proxy.leases.close((node(1), id - 1)), proxy.grant(1, id, "one"));
+        granted.unwrap();
+        assert_eq!(get(proxy.address, "a.test", "x").await, "x.one");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_that_nobody_closes_frees_the_port_at_its_time() {
+    let proxy = Proxy::new();
+    proxy.grant(1, 1, "one").await.unwrap();
+    let _ = timeout(VALIDATION_MAX, proxy.leases.expire()).await;
+    assert!(std::net::TcpStream::connect(proxy.address).is_ok());
+    let _ = timeout(Duration::from_secs(61), proxy.leases.expire()).await;
+    assert!(std::net::TcpStream::connect(proxy.address).is_err());
+}
+
+#[tokio::test]
+async fn a_lease_that_its_close_overtook_is_refused() {
+    let proxy = Proxy::new();
+    proxy.leases.close((node(1), 1)).await;
+    assert!(proxy.grant(1, 1, "one").await.is_err());
+}
+
+#[tokio::test]
+async fn neither_one_member_nor_idle_strangers_keep_the_others_out() {
+    let (proxy, mut idle) = (Proxy::new(), Vec::new());
+    for id in 0..=LEASES_EACH_MAX {
+        assert_eq!(proxy.grant(1, id as u64, "one").await.is_ok(), id < LEASES_EACH_MAX);
+    }
+    for _ in 0..CONNECTIONS_MAX {
+        idle.push(TcpStream::connect(proxy.address).await.unwrap());
+    }
+    proxy.grant(2, 1, "two").await.unwrap();
+    assert_eq!(get(proxy.address, "a.test", "x").await, "x.two");
+}
+
+#[test]
+fn a_redirect_leads_to_http_or_https_only() {
+    let from = "http://a.test/b/c".parse().unwrap();
+    let to = |location| redirected(&from, location).map(|url| url.to_string()).unwrap_or_default();
+    assert_eq!(to("https://b.test/c"), "https://b.test/c");
+    assert_eq!(to("//b.test/c"), "http://b.test/c");
+    assert_eq!(to("/d"), "http://a.test/d");
+    assert_eq!(to("d?e=f:g"), "http://a.test/b/d?e=f:g");
+    assert_eq!(to("ftp://b.test/c"), "");
+}
+
+#[test]
+fn a_host_always_has_a_resolver() {
+    let file = "# nameserver 10.0.0.1\nsearch lan\nnameserver\t::1 # ours\n";
+    assert_eq!(resolvers_in(file), ["[::1]:53".parse().unwrap()]);
+    assert_eq!(resolvers_in(""), ["127.0.0.1:53".parse().unwrap()]);
+}
+
+/// The leases of a node, and a plugin of type `proxy`.
+struct Proxy {
+    leases: Leases,
+    plugin: Plugin,
+    address: SocketAddr,
+}
+
+impl Proxy {
+    fn new() -> Self {
+        // On an address of its own, no other test takes the port between two leases.
+        let ip = Ipv4Addr::new(127, rand::random(), rand::random(), 2);
+        let address = std::net::TcpListener::bind((ip, 0)).unwrap().local_addr().unwrap();
+        let plugin = serde_json::from_value(json!({
+            "type": "proxy", "listen": address, "self-check": "warn", "self-check-timeout": 60,
+            "disable": false,
+        }));
+        Self { leases: Leases::new(Hands::at("none".into())), plugin: plugin.unwrap(), address }
+    }
+
+    async fn grant(&self, asker: u8, id: u64, thumbprint: &str) -> Result<(), String> {
+        let answers = answers("a.test", thumbprint);
+        self.leases.grant((node(asker), id), &self.plugin, answers, Vec::new()).await
+    }
+}
+
+fn node(n: u8) -> NodeId {
+    Keypair::from_seed([n; 32]).node_id()
+}
+
+fn answers(host: &str, thumbprint: &str) -> Answers {
+    Answers { hosts: vec![host.into()], thumbprint: thumbprint.into() }
+}
+
+/// The body that a port serves for a token.
+async fn get(address: SocketAddr, host: &str, token: &str) -> String {
+    let (mut stream, mut reply) = (TcpStream::connect(address).await.unwrap(), String::new());
+    let request = format!("GET {WELL_KNOWN}{token} HTTP/1.1\r\nHost: {host}\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    stream.read_to_string(&mut reply).await.unwrap();
+    let (head, body) = reply.split_once("\r\n\r\n").unwrap();
+    assert!(head.contains("text/plain") && head.contains("404 Not Found") == body.is_empty());
+    body.to_owned()
+}

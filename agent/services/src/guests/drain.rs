@@ -1,0 +1,285 @@
+//! Stops the guests of this node for a maintenance, and starts them again.
+//!
+//! Each guest is noted in the replica before it is stopped. So a drain may be interrupted at any moment, and a resume
+//! still starts all that it has stopped.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use peerage_api::guests::{DrainReport, DrainStep, Powered, StepOutcome};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_crdt::{Actor, Edit, Path};
+use peerage_model::guests::{
+    Action, Guest, GuestKey, Health, Maintenance, Phase, Source, Stopped, plan,
+};
+use peerage_node::feed::Happening;
+use peerage_node::membership::Membership;
+use peerage_node::node::Node;
+use peerage_node::replica::Untransacted;
+use tokio::sync::{Mutex, OwnedMutexGuard, watch};
+
+use super::own::{Own, Stage};
+use super::power::{Power, Wish};
+
+/// A drain or a resume that somebody asks for.
+#[derive(Clone)]
+pub struct Drain {
+    /// The Data Center in which it is noted.
+    pub membership: Arc<Membership>,
+    /// Who asks.
+    pub actor: Actor,
+    /// The same, as people read it.
+    pub by: String,
+    /// Why.
+    pub reason: String,
+    /// How long each guest is given.
+    pub timeout: Option<Duration>,
+}
+
+/// The drains and resumes of this node, one at a time.
+pub struct Drains {
+    node: Arc<Node>,
+    own: watch::Receiver<Own>,
+    power: Arc<Power>,
+    turn: Arc<Mutex<()>>,
+    /// How many resumes wait for their turn. A drain gives way to them.
+    waiting: AtomicU32,
+}
+
+impl Drains {
+    pub(super) fn new(node: Arc<Node>, own: watch::Receiver<Own>, power: Arc<Power>) -> Self {
+        Self { node, own, power, turn: Arc::default(), waiting: AtomicU32::new(0) }
+    }
+
+    /// What a drain would do now.
+    pub async fn plan_drain(&self, membership: &Membership) -> DrainReport {
+        let Own { inventory, stage, .. } = Own::whole(&self.own).await;
+        let mut plan = plan(&inventory);
+        plan.unseen.extend(
+            (stage != Stage::Whole)
+                .then(|| "an engine has not answered since the agent started".to_owned()),
+        );
+        let of = |guest: &Guest, outcome, message| {
+            step(&guest.full_key(), &guest.name, outcome, message)
+        };
+        let stops = plan
+            .stops
+            .iter()
+            .map(|guest| of(guest, StepOutcome::Planned, Action::Stop.effect(guest)));
+        let leaves =
+            plan.leaves.iter().map(|(guest, why)| of(guest, StepOutcome::Left, (*why).to_owned()));
+        self.report(membership, stops.chain(leaves).collect(), plan.unseen)
+    }
+
+    /// What a resume would do now.
+    pub fn plan_resume(&self, membership: &Membership) -> DrainReport {
+        let marks = membership.marks();
+        let stopped = marks.stopped(&membership.me).iter().rev();
+        let steps = stopped
+            .map(|it| step(&it.guest, &it.name, StepOutcome::Planned, "it is started".to_owned()));
+        self.report(membership, steps.collect(), Vec::new())
+    }
+
+    /// Marks the node, and answers with the turn for [`drain`](Self::drain).
+    ///
+    /// # Errors
+    /// A drain or a resume is under way, or the mark cannot be written.
+    pub async fn begin(&self, drain: &Drain) -> Result<OwnedMutexGuard<()>, ApiError> {
+        let turn = self.turn.clone().try_lock_owned().map_err(|_| {
+            ApiError::new(
+                ErrorCode::Refused,
+                format!("{} is being drained or resumed", self.node.name()),
+            )
+            .hint("wait for the end, or interrupt a drain with `peerage node resume`")
+        })?;
+        self.enter(drain, Phase::Draining).await?;
+        Ok(turn)
+    }
+
+    /// Stops the guests of a plan, in its order. It goes on after a guest that does not stop.
+    ///
+    /// # Errors
+    /// A guest cannot be noted, and so is not stopped.
+    pub async fn drain(
+        &self,
+        drain: &Drain,
+        plan: DrainReport,
+        _turn: OwnedMutexGuard<()>,
+    ) -> Result<DrainReport, ApiError> {
+        let (membership, DrainReport { mut steps, .. }) = (&drain.membership, plan);
+        for step in steps.iter_mut().filter(|step| step.outcome == StepOutcome::Planned) {
+            let (marks, guest) =
+                (membership.marks(), GuestKey { engine: step.engine, key: step.key.clone() });
+            let now =
+                self.own.borrow().inventory.guest(&guest).filter(|it| !it.state.is_off()).cloned();
+            (step.outcome, step.message) = if self.waiting.load(Ordering::Relaxed) > 0
+                || marks.maintenance(&membership.me).is_none()
+            {
+                (StepOutcome::Failed, "the drain was interrupted by a resume".to_owned())
+            } else if now.is_none() {
+                (StepOutcome::Left, "it has stopped meanwhile".to_owned())
+            } else {
+                let turn = marks
+                    .stopped(&membership.me)
+                    .last()
+                    .map_or(0, |last| last.turn.saturating_add(1));
+                let stopped = Stopped {
+                    turn,
+                    guest: guest.clone(),
+                    name: step.name.clone(),
+                    user: now.and_then(|now| now.user),
+                };
+                write(drain, stopped.edit(&membership.me)).await?;
+                outcome(self.act(drain, guest, Action::Stop).await)
+            };
+        }
+        let DrainReport { steps: left, mut unseen, .. } = self.plan_drain(membership).await;
+        let has_failed = |it: &DrainStep| {
+            steps.iter().any(|step| step.key == it.key && step.outcome == StepOutcome::Failed)
+        };
+        let started =
+            left.iter().filter(|it| it.outcome == StepOutcome::Planned && !has_failed(it)).count();
+        unseen.extend(
+            (started > 0).then(|| format!("guests have started during the drain: {started}")),
+        );
+        let report = self.report(membership, steps, unseen);
+        if report.maintenance.is_some() {
+            self.enter(
+                drain,
+                if report.is_complete() { Phase::Drained } else { Phase::Incomplete },
+            )
+            .await?;
+        }
+        Ok(self.report(membership, report.steps, report.unseen))
+    }
+
+    /// Starts the guests that were stopped, the last one first. The maintenance ends once all of them run.
+    ///
+    /// # Errors
+    /// The replica cannot be written.
+    pub async fn resume(&self, drain: &Drain) -> Result<DrainReport, ApiError> {
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        let _turn = self.turn.lock().await;
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        let (membership, mut steps) = (&drain.membership, Vec::new());
+        if membership.marks().maintenance(&membership.me).is_none() {
+            return Ok(self.report(membership, steps, Vec::new()));
+        }
+        self.enter(drain, Phase::Resuming).await?;
+        for stopped in membership.marks().stopped(&membership.me).iter().rev() {
+            let started = self.act(drain, stopped.guest.clone(), Action::Start).await;
+            let inventory = self.own.borrow().inventory.clone();
+            let is_listed = inventory
+                .status(Source { engine: stopped.guest.engine, user: stopped.user })
+                .is_some_and(|it| it.health == Health::Ok);
+            let (outcome, message) = match started {
+                Err(error) if error.code == ErrorCode::NotFound && is_listed => {
+                    (StepOutcome::Left, "it does not exist any more".to_owned())
+                }
+                started => outcome(started),
+            };
+            if outcome != StepOutcome::Failed {
+                write(drain, stopped.end(&membership.me)).await?;
+            }
+            steps.push(step(&stopped.guest, &stopped.name, outcome, message));
+        }
+        if steps.iter().any(|step| step.outcome == StepOutcome::Failed) {
+            self.enter(drain, Phase::Incomplete).await?;
+        } else {
+            write(drain, Maintenance::end(&membership.me)).await?;
+            self.tell(format!("is out of maintenance, by {}", drain.by));
+        }
+        Ok(self.report(membership, steps, Vec::new()))
+    }
+
+    /// Says so, if the agent ended in the middle of a drain or a resume. Only a person knows whether it is to go on.
+    pub(super) async fn note_interruption(&self, membership: &Arc<Membership>) {
+        let Ok(_turn) = self.turn.try_lock() else { return };
+        let phase =
+            membership.marks().maintenance(&membership.me).map(|maintenance| maintenance.phase);
+        if matches!(phase, Some(Phase::Draining | Phase::Resuming)) {
+            let actor = Actor { who: "peerage".to_owned(), via: "agent".to_owned() };
+            let drain = Drain {
+                membership: membership.clone(),
+                by: actor.who.clone(),
+                actor,
+                reason: String::new(),
+                timeout: None,
+            };
+            let _ = self.enter(&drain, Phase::Incomplete).await;
+        }
+    }
+
+    async fn enter(&self, drain: &Drain, phase: Phase) -> Result<(), ApiError> {
+        let Drain { membership, by, reason, .. } = drain;
+        let before = membership.marks().maintenance(&membership.me).cloned();
+        let maintenance =
+            Maintenance::in_phase(before, phase, (by, reason), self.node.now().wall_ms);
+        write(drain, maintenance.edit(&membership.me)).await?;
+        self.tell(format!("is in maintenance ({}), by {}", phase.word(), maintenance.by));
+        Ok(())
+    }
+
+    async fn act(
+        &self,
+        drain: &Drain,
+        guest: GuestKey,
+        action: Action,
+    ) -> Result<Powered, ApiError> {
+        let by = format!("{}, for the maintenance,", drain.by);
+        self.power
+            .act(Wish { guest, action, timeout: drain.timeout, operation: Wish::new_id(), by })
+            .await
+    }
+
+    fn tell(&self, words: String) {
+        let name = self.node.name();
+        self.node.happenings().tell(
+            Happening::here("maintenance", &name, format!("{name} {words}")),
+            self.node.now().wall_ms,
+        );
+    }
+
+    fn report(
+        &self,
+        membership: &Membership,
+        steps: Vec<DrainStep>,
+        unseen: Vec<String>,
+    ) -> DrainReport {
+        let maintenance = membership.marks().maintenance(&membership.me).cloned();
+        DrainReport { node: self.node.name(), maintenance, steps, unseen }
+    }
+}
+
+async fn write(drain: &Drain, edit: (Path, Edit)) -> Result<(), ApiError> {
+    let written = drain
+        .membership
+        .replica
+        .transact(drain.actor.clone(), false, |_, _| Ok::<_, Infallible>(((), vec![edit])));
+    written.await.map(drop).map_err(|Untransacted::Failed(why)| {
+        ApiError::new(ErrorCode::Failed, format!("the maintenance cannot be noted: {why}"))
+            .hint("`peerage status` tells what is wrong with this node")
+    })
+}
+
+fn step(guest: &GuestKey, name: &str, outcome: StepOutcome, message: String) -> DrainStep {
+    DrainStep {
+        engine: guest.engine,
+        key: guest.key.clone(),
+        name: name.to_owned(),
+        outcome,
+        message,
+    }
+}
+
+fn outcome(done: Result<Powered, ApiError>) -> (StepOutcome, String) {
+    match done {
+        Ok(powered) => (StepOutcome::Done, powered.message),
+        Err(ApiError { message, hint: Some(hint), .. }) => {
+            (StepOutcome::Failed, format!("{message}; {hint}"))
+        }
+        Err(error) => (StepOutcome::Failed, error.message),
+    }
+}

@@ -1,0 +1,340 @@
+//! Starts and stops the guests of this node, each operation once.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use peerage_api::guests::Powered;
+use peerage_api::{ApiError, ErrorCode, HowLong};
+use peerage_engines as engines;
+use peerage_helper::Hands;
+use peerage_model::guests::{Action, Guest, GuestKey, Health, Need, Order, State, Taken};
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::history::History;
+use super::own::Own;
+use super::shelf::Shelf;
+
+/// How many operations are under way at once.
+const AT_ONCE: usize = 64;
+
+/// How many operations are remembered, and for how long.
+const REMEMBERED_MAX: usize = 1024;
+const REMEMBERED_MS: u64 = 3_600_000;
+
+/// The file with the ids of the latest operations.
+const BEGUN: &str = "operations";
+
+/// How much longer than the guest its engine is waited for: an engine that kills at the deadline must be heard.
+const LATE_MAX: Duration = Duration::from_secs(10);
+
+/// How long the list of an engine may take to show what has happened: after an action, and before none is taken.
+const SHOWN_WITHIN: Duration = Duration::from_secs(5);
+const LAG: Duration = Duration::from_millis(1200);
+
+type Outcome = Result<Powered, ApiError>;
+
+/// An action that somebody asks for.
+#[derive(Debug, Clone)]
+pub struct Wish {
+    /// The guest.
+    pub guest: GuestKey,
+    /// What is to be done.
+    pub action: Action,
+    /// How long the guest is given.
+    pub timeout: Option<Duration>,
+    /// The id by which a repetition is known.
+    pub operation: String,
+    /// Who asks, for the events.
+    pub by: String,
+}
+
+impl Wish {
+    /// An id that no other operation has.
+    pub fn new_id() -> String {
+        format!("{:016x}", rand::random::<u64>())
+    }
+}
+
+/// How many operations have ended since the agent started.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PowerCounts {
+    /// Those that were done.
+    pub done: u64,
+    /// Those that failed, or were refused.
+    pub failed: u64,
+}
+
+/// The power over the guests of this node.
+pub struct Power {
+    own: watch::Receiver<Own>,
+    hands: Hands,
+    shelf: Shelf,
+    history: History,
+    lost_units: mpsc::Sender<GuestKey>,
+    operations: Mutex<BTreeMap<(GuestKey, String), Operation>>,
+    turns: Arc<Semaphore>,
+    /// Held while the file of operations is read and written.
+    noting: tokio::sync::Mutex<()>,
+    done: AtomicU64,
+    failed: AtomicU64,
+}
+
+struct Operation {
+    action: Action,
+    at_ms: u64,
+    outcome: watch::Receiver<Option<Outcome>>,
+}
+
+impl Power {
+    pub(super) fn new(
+        own: watch::Receiver<Own>,
+        hands: Hands,
+        shelf: Shelf,
+        history: History,
+        lost_units: mpsc::Sender<GuestKey>,
+    ) -> Self {
+        let (operations, noting, done, failed) = Default::default();
+        let turns = Arc::new(Semaphore::new(AT_ONCE));
+        Self { own, hands, shelf, history, lost_units, operations, turns, noting, done, failed }
+    }
+
+    /// Does an action and waits for its end, or waits for the end of the earlier operation with the same id. The action
+    /// goes on when the caller hangs up.
+    ///
+    /// # Errors
+    /// The guest does not exist, the action does not fit its state, root does not allow it, the engine has refused it,
+    /// or the guest has not followed in time.
+    pub async fn act(self: &Arc<Self>, wish: Wish) -> Outcome {
+        let mut outcome = self.begin(wish)?;
+        let ended =
+            outcome.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
+        ended.unwrap_or_else(|| {
+            Err(ApiError::new(ErrorCode::Internal, "the operation has broken off"))
+        })
+    }
+
+    /// How many operations have ended.
+    pub fn counts(&self) -> PowerCounts {
+        PowerCounts {
+            done: self.done.load(Ordering::Relaxed),
+            failed: self.failed.load(Ordering::Relaxed),
+        }
+    }
+
+    fn begin(self: &Arc<Self>, wish: Wish) -> Result<watch::Receiver<Option<Outcome>>, ApiError> {
+        let (key, at_ms) =
+            ((wish.guest.clone(), wish.operation.clone()), self.history.node.now().wall_ms);
+        let mut operations = self.operations.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_ended = |operation: &Operation| operation.outcome.borrow().is_some();
+        operations.retain(|_, it| !has_ended(it) || at_ms.saturating_sub(it.at_ms) < REMEMBERED_MS);
+        match operations.get(&key) {
+            Some(earlier) if earlier.action == wish.action => return Ok(earlier.outcome.clone()),
+            Some(Operation { action, .. }) => {
+                let message =
+                    format!("the operation {} was to {action} this guest", wish.operation);
+                return Err(ApiError::new(ErrorCode::BadRequest, message)
+                    .hint("give each action an id of its own"));
+            }
+            None => {}
+        }
+        let turn = self.turns.clone().try_acquire_owned().map_err(|_| {
+            ApiError::new(
+                ErrorCode::Busy,
+                format!("{AT_ONCE} guests of this node are being started or stopped"),
+            )
+            .hint("try again in a moment")
+        })?;
+        let oldest =
+            operations.iter().filter(|(_, it)| has_ended(it)).min_by_key(|(_, it)| it.at_ms);
+        if let Some(oldest) =
+            oldest.map(|(key, _)| key.clone()).filter(|_| operations.len() >= REMEMBERED_MAX)
+        {
+            operations.remove(&oldest);
+        }
+        let (ended, outcome) = watch::channel(None);
+        operations.insert(key, Operation { action: wish.action, at_ms, outcome: outcome.clone() });
+        let power = self.clone();
+        tokio::spawn(async move {
+            ended.send_replace(Some(power.carry_out(&wish).await));
+            drop(turn);
+        });
+        Ok(outcome)
+    }
+
+    async fn carry_out(&self, wish: &Wish) -> Outcome {
+        let Wish { action, operation, by, .. } = wish;
+        let mut own = Own::ready(&self.own).await;
+        if own.inventory.guest(&wish.guest).is_none() {
+            own = Own::whole(&self.own).await;
+        }
+        let guest = own.inventory.guest(&wish.guest).ok_or_else(|| {
+            ApiError::new(
+                ErrorCode::NotFound,
+                format!("{} has no guest {}", self.history.node.name(), wish.guest),
+            )
+            .hint("`peerage guests` lists them")
+        })?;
+        self.history.tell_step(guest, operation, "asked", &format!("{by} asks to {action} it"));
+        let (name, done) = (self.history.name_of(guest), self.done_to(guest, wish).await);
+        let (count, step, words) = match &done {
+            Ok((_, words)) => (&self.done, "done", words),
+            Err(error) => (&self.failed, "failed", &error.message),
+        };
+        count.fetch_add(1, Ordering::Relaxed);
+        self.history.tell_step(guest, operation, step, words);
+        let (changed, message) =
+            done.map_err(|error| ApiError { message: format!("{name}: {error}"), ..error })?;
+        let now = self.own.borrow();
+        let state = match now.inventory.guest(&wish.guest) {
+            Some(_) if !is_current(&now, guest) => State::Unknown,
+            now => now.map_or(State::Stopped, |guest| guest.state),
+        };
+        Ok(Powered {
+            operation: operation.clone(),
+            guest: name,
+            action: *action,
+            changed,
+            state,
+            message,
+        })
+    }
+
+    /// Answers with whether the engine was asked, and with what has become of the guest.
+    async fn done_to(&self, guest: &Guest, wish: &Wish) -> Result<(bool, String), ApiError> {
+        self.note(wish).await?;
+        let (action, engine) = (wish.action, guest.engine);
+        let need = |own: &Own| {
+            let now = own.inventory.guest(&wish.guest).filter(|_| is_current(own, guest));
+            action.need(engine, now.map_or(State::Unknown, |now| now.state))
+        };
+        // Somebody may have stopped the guest a moment ago, and the list does not show it yet.
+        let own = self.until(Instant::now() + LAG, |own| need(own) == Need::Engine).await;
+        let before = own.inventory.guest(&wish.guest).unwrap_or(guest);
+        match need(&own) {
+            Need::Nothing => return Ok((false, format!("it is {} already", before.state))),
+            Need::Impossible(why) => return Err(ApiError::new(ErrorCode::Refused, why)),
+
+            Need::Engine => {}
+        }
+        let order = Order::new(before, action, wish.timeout);
+        let (deadline, given) = (Instant::now() + order.deadline(), HowLong(order.deadline()));
+        let taken = timeout(order.deadline() + LATE_MAX, self.order(&own, order)).await.map_err(
+            |_| {
+                ApiError::new(
+                    ErrorCode::Failed,
+                    format!("{engine} has not answered within {given}"),
+                )
+                .hint("it may still do it: `peerage guest show` tells the state")
+            },
+        )??;
+        if taken == Taken::NoUnit {
+            let _ = self.lost_units.try_send(wish.guest.clone());
+            return Err(ApiError::new(
+                ErrorCode::NotFound,
+                "neither the container nor its unit exists any more",
+            ));
+        }
+        self.history.tell_step(
+            before,
+            &wish.operation,
+            "accepted",
+            &format!("{engine} has accepted the {action}"),
+        );
+        if taken == Taken::Untold {
+            return Ok((
+                true,
+                format!("it was asked to reboot; {engine} does not tell whether it does"),
+            ));
+        }
+        let is_seen = |own: &Own| action.is_seen(before, own.inventory.guest(&wish.guest));
+        let own = self
+            .until(
+                if taken == Taken::Begun { deadline } else { Instant::now() + SHOWN_WITHIN },
+                is_seen,
+            )
+            .await;
+        let now = own.inventory.guest(&wish.guest);
+        if taken == Taken::Begun && !is_seen(&own) {
+            let state = now.map_or(State::Unknown, |now| now.state);
+            let message = format!(
+                "it is still {state}, {given} after {engine} asked it to {action}; nothing has killed it"
+            );
+            let hint = format!(
+                "give it more time (--timeout), or end it: `peerage guest kill {}`",
+                self.history.name_of(guest)
+            );
+            return Err(ApiError::new(ErrorCode::Failed, message).hint(hint));
+        }
+        if !is_seen(&own) && !is_current(&own, guest) {
+            return Ok((
+                true,
+                format!("{engine} says that the {action} is done; its list is late"),
+            ));
+        }
+        let runs_on = now.is_some_and(|now| now.state == State::Running) && !is_seen(&own);
+        if runs_on && matches!(action, Action::Stop | Action::Kill) {
+            let message =
+                format!("{engine} says that the {action} is done, but still lists it as running");
+            return Err(ApiError::new(ErrorCode::Failed, message)
+                .hint("`peerage guest show` tells the state"));
+        }
+        Ok((true, action.outcome(taken, before, now)))
+    }
+
+    /// Gives an order to the engine: with the agent's own rights, or else through the hands.
+    async fn order(&self, own: &Own, order: Order) -> Result<Taken, ApiError> {
+        let source = order.source;
+        let failed = |why: &str| ApiError::new(ErrorCode::Failed, format!("{source} says: {why}"));
+        let site = own
+            .sites
+            .iter()
+            .find(|site| site.source == source)
+            .ok_or_else(|| failed("it is not installed"))?;
+        let denied = match engines::power(site, &order).await {
+            Err(trouble) if trouble.health == Health::Denied => trouble,
+            taken => return taken.map_err(|trouble| failed(&trouble.why)),
+        };
+        match self.hands.power(order, site.is_configured.then(|| site.place.clone())).await {
+            Ok(taken) => taken.map_err(|why| failed(&why)),
+            Err(remedy) => {
+                let message =
+                    format!("this node may not start and stop the guests of {source} ({denied})");
+                Err(ApiError::new(ErrorCode::Refused, message).hint(remedy))
+            }
+        }
+    }
+
+    /// Puts the id of an operation on the disk before it begins, so that it is not repeated after a crash of the agent.
+    async fn note(&self, wish: &Wish) -> Result<(), ApiError> {
+        let (_turn, now_ms) = (self.noting.lock().await, self.history.node.now().wall_ms);
+        let mut all: Vec<(GuestKey, String, u64)> = self.shelf.read(BEGUN).await;
+        all.retain(|(.., at_ms)| now_ms.saturating_sub(*at_ms) < REMEMBERED_MS);
+        if all
+            .iter()
+            .any(|(guest, operation, _)| *guest == wish.guest && *operation == wish.operation)
+        {
+            let message =
+                "this operation was begun before the agent started anew, and is not repeated";
+            return Err(ApiError::new(ErrorCode::Failed, message)
+                .hint("`peerage guest show` tells what has become of it"));
+        }
+        all.push((wish.guest.clone(), wish.operation.clone(), now_ms));
+        self.shelf.write(BEGUN, all.split_off(all.len().saturating_sub(REMEMBERED_MAX))).await;
+        Ok(())
+    }
+
+    /// The guests once they are as wanted, or at the deadline.
+    async fn until(&self, deadline: Instant, is_wanted: impl FnMut(&Own) -> bool) -> Own {
+        let mut own = self.own.clone();
+        let _ = timeout_at(deadline, own.wait_for(is_wanted)).await;
+        own.borrow().clone()
+    }
+}
+
+/// Whether the list of a guest's engine is up to date.
+fn is_current(own: &Own, guest: &Guest) -> bool {
+    own.inventory.status(guest.source()).is_some_and(|it| it.health == Health::Ok)
+}

@@ -1,0 +1,91 @@
+//! The load and the addresses of the guests that run, as the host sees them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peerage_engines::{Neighbours, Usage, network_of, usage_of};
+use peerage_model::guests::{Engine, Guest, GuestKey, Inventory, Kind, Load, Network};
+use tokio::time::Instant;
+
+/// Over how long a time the use of the processor is measured at least.
+const SPAN_MIN: Duration = Duration::from_millis(500);
+
+/// What was measured of each guest that runs.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Samples(BTreeMap<GuestKey, Sample>);
+
+#[derive(Debug, Clone)]
+struct Sample {
+    pid: Option<u32>,
+    at: Instant,
+    usage: Usage,
+    load: Load,
+    network: Network,
+    /// Whether it is the first sample of this process. The use of the processor takes two.
+    is_first: bool,
+}
+
+impl Samples {
+    /// The next samples: of all guests, or only of those that have just started. It reads files, and so may block.
+    pub(super) fn next(mut self, inventory: &Inventory, of_all: bool) -> Self {
+        let neighbours = Neighbours::read();
+        let sample = |guest: &Guest| {
+            let key = guest.full_key();
+            let sample = match self.0.remove(&key).filter(|before| before.pid == guest.pid) {
+                Some(before) if (!of_all && !before.is_first) || before.at.elapsed() < SPAN_MIN => {
+                    before
+                }
+                before => Sample::of(guest, before, &neighbours),
+            };
+            (key, sample)
+        };
+        Self(inventory.guests.iter().filter(|guest| !guest.state.is_off()).map(sample).collect())
+    }
+
+    /// Whether a guest that runs has no load yet.
+    pub(super) fn lack(&self, inventory: &Inventory) -> bool {
+        let lacks = |guest: &Guest| self.of(guest).is_none_or(|sample| sample.is_first);
+        inventory.guests.iter().any(|guest| !guest.state.is_off() && lacks(guest))
+    }
+
+    pub(super) fn load(&self, guest: &Guest) -> Load {
+        self.of(guest).map(|sample| sample.load).unwrap_or_default()
+    }
+
+    pub(super) fn networks(&self) -> BTreeMap<GuestKey, Network> {
+        let known = self.0.iter().filter(|(_, sample)| sample.network != Network::default());
+        known.map(|(key, sample)| (key.clone(), sample.network.clone())).collect()
+    }
+
+    fn of(&self, guest: &Guest) -> Option<&Sample> {
+        self.0
+            .get(&guest.full_key())
+            .filter(|sample| sample.pid == guest.pid && !guest.state.is_off())
+    }
+}
+
+impl Sample {
+    fn of(guest: &Guest, before: Option<Self>, neighbours: &Neighbours) -> Self {
+        let (at, usage) =
+            (Instant::now(), guest.pid.map(|pid| usage_of(pid, guest.kind)).unwrap_or_default());
+        let cpu = before.as_ref().and_then(|before| {
+            let used = usage.cpu?.checked_sub(before.usage.cpu?)?;
+            Some((used.div_duration_f64(at - before.at) * 1000.0).round() as u32)
+        });
+        let is_first = before.is_none();
+        let network = match (guest.kind, guest.engine, guest.pid) {
+            (Kind::Container, Engine::Docker | Engine::Podman, _) | (Kind::Container, _, None) => {
+                Network::default()
+            }
+            (Kind::Container, _, Some(pid)) => network_of(pid),
+            // The host forgets a neighbour that is silent, but the VM keeps its address.
+            (Kind::Vm, ..) => match neighbours.behind(&guest.macs) {
+                addresses if addresses.is_empty() => {
+                    before.map(|before| before.network).unwrap_or_default()
+                }
+                addresses => Network { addresses, macs: Vec::new() },
+            },
+        };
+        Self { pid: guest.pid, at, usage, load: Load(cpu, usage.memory_kib), network, is_first }
+    }
+}

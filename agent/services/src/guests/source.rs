@@ -1,0 +1,66 @@
+//! The task of one engine: with the agent's own rights first, and through the hands where these do not suffice.
+
+use std::fs;
+use std::time::Duration;
+
+use peerage_engines::{self as engines, Site};
+use peerage_helper::Hands;
+use peerage_model::guests::{Health, Report, Source};
+use peerage_types::backoff::Backoff;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+/// How long the hands are left alone after they have refused, unless their files change: each question starts them.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(600));
+
+/// How often their files are looked at meanwhile.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Reports on an engine until it is dropped.
+pub(super) async fn follow(site: Site, hands: Hands, census: mpsc::Sender<(Source, Report)>) {
+    let (reports, mut heard) = mpsc::channel(1);
+    let passing = async {
+        while let Some(report) = heard.recv().await {
+            census.send((site.source, report)).await.ok()?;
+        }
+        Some(())
+    };
+    tokio::select! {
+        _ = passing => {}
+        _ = ask(&site, &hands, &reports) => {}
+    }
+}
+
+async fn ask(site: &Site, hands: &Hands, reports: &mpsc::Sender<Report>) -> Option<()> {
+    let changed = || hands.files().map(|file| fs::metadata(file).and_then(|it| it.modified()).ok());
+    let mut refusals = 0;
+    loop {
+        let (denied, files) = (engines::watch(site, reports).await?, changed());
+        match hands.guests(site.source, site.is_configured.then(|| site.place.clone())).await {
+            Ok(mut told) => {
+                let mut has_listed = false;
+                while let Some(report) = told.next().await {
+                    has_listed |= matches!(report, Report::Listed { .. });
+                    reports.send(report).await.ok()?;
+                }
+                if has_listed {
+                    refusals = 0;
+                } else {
+                    let why =
+                        "peerage hands, which asks it for the agent, has ended without a list"
+                            .to_owned();
+                    reports.send(Report::Trouble { health: Health::Failed, why }).await.ok()?;
+                }
+            }
+            Err(remedy) => {
+                let why = format!("{denied}; {remedy}");
+                reports.send(Report::Trouble { health: Health::Denied, why }).await.ok()?;
+            }
+        }
+        let retry = Instant::now() + RETRY.wait(refusals);
+        while Instant::now() < retry && changed() == files {
+            sleep(LOOK_EVERY.min(retry - Instant::now())).await;
+        }
+        refusals = if changed() == files { refusals.saturating_add(1) } else { 0 };
+    }
+}

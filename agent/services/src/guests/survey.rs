@@ -1,0 +1,410 @@
+//! The guests of other nodes, while somebody on this node looks at them.
+//!
+//! A look at a node starts a task that asks it for news again and again, and that ends a minute after the last look. So
+//! answers come from memory, changes arrive at once, and nothing is sent while nobody looks.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use peerage_cluster::wire::StreamKind;
+use peerage_model::guests::{
+    ASKED, Answer, Detail, Guest, GuestKey, Inventory, Load, Question, Update, keepers,
+};
+use peerage_node::membership::Membership;
+use peerage_node::node::Node;
+use peerage_swim::liveness::{Standing, State};
+use peerage_types::backoff::Backoff;
+use peerage_types::id::NodeId;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::answering::WAIT;
+use super::keeper::Keeper;
+
+/// How long before the verdict on a node it has usually fallen silent.
+const MISSED_WITHIN: Duration = Duration::from_secs(2);
+
+/// How long a node is followed after the last look, and how long its inventory is remembered after that.
+const LEASE: Duration = Duration::from_secs(60);
+const REMEMBERED: Duration = Duration::from_secs(600);
+
+/// How often leases are looked at.
+const TIDY_EVERY: Duration = Duration::from_secs(5);
+
+/// How long a caller waits for nodes that were not followed.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// How many nodes are asked for their first answer at once, and how long a node holds its turn at most.
+const COLD_AT_ONCE: usize = 16;
+const TURN_MAX: Duration = Duration::from_millis(100);
+
+/// How long an answer may take, beside the wait for news; and how long that of a keeper.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+const RECALL_MAX: Duration = Duration::from_millis(700);
+
+/// The pause after an answer: so long, and a second for each so many bytes. A node cannot keep this one busy.
+const PAUSE: Duration = Duration::from_millis(50);
+const BYTES_PER_SECOND: f64 = 1e6;
+
+/// How long a node that has not answered is left alone, unless it comes back.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
+
+/// What is known of the guests of one node.
+#[derive(Debug, Clone)]
+pub struct Seen {
+    /// Its inventory.
+    pub inventory: Arc<Inventory>,
+    /// The loads, in the order of the guests. There may be fewer.
+    pub loads: Arc<[Load]>,
+    /// How long ago the inventory was last known to be true; `None` where it is now.
+    pub age: Option<Duration>,
+}
+
+pub(super) struct Survey {
+    node: Arc<Node>,
+    membership: Arc<Membership>,
+    keeper: Arc<Keeper>,
+    news: watch::Sender<u64>,
+    entries: Mutex<BTreeMap<NodeId, Entry>>,
+    /// Tells of each first attempt that has ended, and of each first look.
+    settling: watch::Sender<()>,
+    begun: Notify,
+    cold: Semaphore,
+}
+
+struct Entry {
+    copy: Option<Held>,
+    /// Whether the node has answered, and would tell a change at once.
+    is_live: bool,
+    looked: Instant,
+    /// Until when callers wait for the first attempt; `None` after it.
+    awaited: Option<Instant>,
+    /// The task, and whether it was started for a node that is away.
+    task: Option<(AbortOnDropHandle<()>, bool)>,
+}
+
+#[derive(Clone)]
+struct Held {
+    inventory: Arc<Inventory>,
+    digest: u64,
+    loads: Arc<[Load]>,
+    sample: u64,
+    /// When it was last known to be true, in milliseconds since 1970.
+    true_ms: u64,
+}
+
+impl Survey {
+    pub(super) fn new(
+        node: Arc<Node>,
+        membership: Arc<Membership>,
+        keeper: Arc<Keeper>,
+        news: watch::Sender<u64>,
+    ) -> Self {
+        let (entries, settling, begun) = Default::default();
+        Self {
+            node,
+            membership,
+            keeper,
+            news,
+            entries,
+            settling,
+            begun,
+            cold: Semaphore::new(COLD_AT_ONCE),
+        }
+    }
+
+    /// Follows these nodes, and returns when each has answered once, or has had its time.
+    pub(super) async fn settled(self: &Arc<Self>, nodes: &[NodeId]) {
+        let (mut settling, latest) = (self.settling.subscribe(), Instant::now() + PATIENCE);
+        self.follow(nodes);
+        loop {
+            let until = {
+                let entries = self.entries();
+                nodes.iter().filter_map(|node| entries.get(node)?.awaited).max()
+            };
+            let Some(until) = until else { return };
+            if timeout_at(until.min(latest), settling.changed()).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Follows these nodes, and tells what is known of them now.
+    pub(super) fn glance(self: &Arc<Self>, nodes: &[NodeId]) -> BTreeMap<NodeId, Seen> {
+        self.follow(nodes);
+        let (vitals, standings) =
+            (self.membership.vitals.all().borrow().clone(), self.membership.members.standings());
+        let (entries, now) = (self.entries(), self.node.now());
+        let seen = |node: &NodeId| {
+            let entry = entries.get(node)?;
+            let copy = entry.copy.clone()?;
+            // A vital with the same digest says that the inventory was still true then.
+            let vital = vitals
+                .get(node)
+                .filter(|it| it.vitals.guests.is_some_and(|it| it.digest == copy.digest));
+            let true_ms = if entry.is_live {
+                self.heard_ms(standings.get(node)).max(copy.true_ms)
+            } else {
+                copy.true_ms
+            };
+            let age = Duration::from_millis(now.wall_ms.saturating_sub(true_ms));
+            let age = vital.map_or(age, |vital| vital.age().min(age));
+            let is_current = entry.is_live && !is_away(standings.get(node));
+            Some((
+                *node,
+                Seen {
+                    inventory: copy.inventory,
+                    loads: copy.loads,
+                    age: (!is_current).then_some(age),
+                },
+            ))
+        };
+        nodes.iter().filter_map(seen).collect()
+    }
+
+    pub(super) fn known(&self) -> Vec<(NodeId, Arc<Inventory>)> {
+        let entries = self.entries();
+        entries
+            .iter()
+            .filter_map(|(node, entry)| Some((*node, entry.copy.as_ref()?.inventory.clone())))
+            .collect()
+    }
+
+    pub(super) async fn detail(&self, node: NodeId, guest: GuestKey) -> Option<Detail> {
+        if is_away(self.membership.members.standing(&node).as_ref()) {
+            return None;
+        }
+        match self.ask(node, &Question::Detail(guest), PATIENCE).await? {
+            (Answer::Detail(detail), _) => Some(detail.bounded()),
+            _ => None,
+        }
+    }
+
+    /// Asks a followed node again at once. The next callers wait for its answer, as for a first one.
+    pub(super) fn refresh(self: &Arc<Self>, node: NodeId) {
+        self.change(node, |entry| {
+            if matches!(entry.task, Some((_, false))) {
+                self.spawn(node, entry, false);
+            }
+        });
+    }
+
+    /// Ends leases, and starts a task anew when its node goes away or comes back.
+    pub(super) async fn run(self: &Arc<Self>) {
+        let mut standings = self.membership.members.changing_standings();
+        loop {
+            if self.entries().is_empty() {
+                self.begun.notified().await;
+            }
+            let _ = timeout(TIDY_EVERY, standings.changed()).await;
+            sleep(PAUSE).await;
+            let (standings, roster) =
+                (standings.borrow_and_update().clone(), self.membership.roster());
+            self.entries().retain(|node, entry| {
+                let (standing, idle) = (standings.get(node), entry.looked.elapsed());
+                if idle >= LEASE {
+                    self.interrupt(entry, standing);
+                    entry.task = None;
+                } else if entry
+                    .task
+                    .as_ref()
+                    .is_some_and(|(_, was_away)| *was_away != is_away(standing))
+                {
+                    self.start(*node, entry, standing);
+                }
+                idle < LEASE + REMEMBERED && roster.is_current(node)
+            });
+        }
+    }
+
+    /// Ends all tasks.
+    pub(super) fn end(&self) {
+        self.entries().clear();
+    }
+
+    fn follow(self: &Arc<Self>, nodes: &[NodeId]) {
+        let (standings, now) = (self.membership.members.standings(), Instant::now());
+        let mut entries = self.entries();
+        for node in nodes.iter().filter(|node| **node != self.membership.me) {
+            let blank =
+                Entry { copy: None, is_live: false, looked: now, awaited: None, task: None };
+            let entry = entries.entry(*node).or_insert(blank);
+            entry.looked = now;
+            if entry.task.is_none() {
+                self.start(*node, entry, standings.get(node));
+            }
+        }
+        self.begun.notify_one();
+    }
+
+    fn start(self: &Arc<Self>, node: NodeId, entry: &mut Entry, standing: Option<&Standing>) {
+        self.interrupt(entry, standing);
+        self.spawn(node, entry, is_away(standing));
+    }
+
+    /// Replaces the task of a node, and has callers wait for its first attempt.
+    fn spawn(self: &Arc<Self>, node: NodeId, entry: &mut Entry, is_away: bool) {
+        let task = tokio::spawn(self.clone().attend(node, is_away));
+        entry.task = Some((AbortOnDropHandle::new(task), is_away));
+        entry.awaited = Some(Instant::now() + PATIENCE);
+    }
+
+    /// Notes that changes of a node do not arrive any more. They did until it was last heard.
+    fn interrupt(&self, entry: &mut Entry, standing: Option<&Standing>) {
+        if let (true, Some(copy)) = (std::mem::take(&mut entry.is_live), &mut entry.copy) {
+            copy.true_ms = copy.true_ms.max(self.heard_ms(standing));
+            self.tell_news(&copy.inventory);
+        }
+    }
+
+    async fn attend(self: Arc<Self>, node: NodeId, is_away: bool) {
+        let mut failures = 0;
+        loop {
+            let mut waits = false;
+            while !is_away && let Some(bytes) = self.look(node, waits).await {
+                (waits, failures) = (true, 0);
+                self.settle(node);
+                sleep(PAUSE + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)).await;
+            }
+            let standing = self.membership.members.standing(&node);
+            self.change(node, |entry| self.interrupt(entry, standing.as_ref()));
+            let is_known = self.recall(node).await.is_some();
+            self.settle(node);
+            sleep(RETRY.wait(if is_away && is_known { u32::MAX } else { failures })).await;
+            failures = failures.saturating_add(1);
+        }
+    }
+
+    /// Asks a node once. Answers with the size of its answer.
+    async fn look(&self, node: NodeId, waits: bool) -> Option<usize> {
+        let before = self.entries().get(&node)?.copy.clone();
+        let (digest, sample) =
+            (before.as_ref().map(|it| it.digest), before.as_ref().map_or(0, |it| it.sample));
+        let question = Question::Look { digest, sample, waits };
+        let mut asking = std::pin::pin!(self.ask(
+            node,
+            &question,
+            if waits { WAIT + ANSWER_MAX } else { ANSWER_MAX }
+        ));
+        let turn = if waits { None } else { self.cold.acquire().await.ok() };
+        let early = timeout(TURN_MAX, &mut asking).await;
+        drop(turn);
+        let answer = if let Ok(answer) = early { answer } else { asking.await };
+        let (Answer::Seen { digest, update, sample, loads }, bytes) = answer? else { return None };
+        let inventory = match (update, &before) {
+            (Update::Whole(inventory), _) => Arc::new(inventory.bounded()),
+            (Update::Delta(delta), Some(before)) => Arc::new(before.inventory.after(delta)),
+            (Update::Same, Some(before)) => before.inventory.clone(),
+            _ => return None,
+        };
+        let earlier = |guest: &Guest| {
+            let before = before.as_ref().filter(|_| !guest.state.is_off())?;
+            before.loads.get(before.inventory.position(guest.engine, guest.key())?).copied()
+        };
+        let loads = match loads {
+            Some(loads) => loads.into_iter().take(inventory.guests.len()).collect(),
+            None => {
+                inventory.guests.iter().map(|guest| earlier(guest).unwrap_or_default()).collect()
+            }
+        };
+        let copy = Held { inventory, digest, loads, sample, true_ms: self.node.now().wall_ms };
+        self.change(node, |entry| {
+            if !entry.is_live || before.is_none_or(|before| before.digest != digest) {
+                self.tell_news(&copy.inventory);
+            }
+            (entry.copy, entry.is_live) = (Some(copy), true);
+        });
+        Some(bytes)
+    }
+
+    /// Asks the keepers of a node, and takes the latest inventory that the node has signed.
+    async fn recall(&self, node: NodeId) -> Option<()> {
+        let (question, me) = (Question::Recall(node), self.membership.me);
+        let others = keepers(node, self.membership.members.alive().into_iter().chain([me]), ASKED);
+        let asked: FuturesUnordered<_> = others
+            .into_iter()
+            .filter(|it| *it != me)
+            .map(|it| self.ask(it, &question, RECALL_MAX))
+            .collect();
+        let answers =
+            asked.collect::<Vec<_>>().await.into_iter().filter_map(|answer| match answer? {
+                (Answer::Recalled(kept), _) => kept,
+                _ => None,
+            });
+        let mut all: Vec<_> =
+            answers.chain(self.keeper.recall(node)).filter(|(it, _)| it.node == node).collect();
+        all.sort_by_key(|(signed, age_ms)| (std::cmp::Reverse(signed.edition), *age_ms));
+        let opened = all.iter().find_map(|(signed, age)| {
+            Some((signed.open(self.membership.datacenter)?, signed, age))
+        });
+        let (inventory, signed, age_ms) = opened?;
+        let true_ms = self.node.now().wall_ms.saturating_sub(*age_ms);
+        self.change(node, |entry| match &mut entry.copy {
+            Some(copy) if copy.digest == signed.digest => copy.true_ms = copy.true_ms.max(true_ms),
+            Some(copy) if copy.true_ms >= signed.at_ms => {}
+            copy => {
+                self.tell_news(&inventory);
+                let (inventory, digest) = (Arc::new(inventory), signed.digest);
+                *copy = Some(Held { inventory, digest, loads: Arc::default(), sample: 0, true_ms });
+            }
+        });
+        Some(())
+    }
+
+    async fn ask(
+        &self,
+        node: NodeId,
+        question: &Question,
+        patience: Duration,
+    ) -> Option<(Answer, usize)> {
+        let question = question.encode();
+        let answer = timeout(
+            patience,
+            self.membership.mesh.dial_and_ask(node, StreamKind::Guests, &question),
+        );
+        let answer = answer.await.ok()?.ok()?;
+        Some((Answer::decode(&answer).ok()?, answer.len()))
+    }
+
+    fn settle(&self, node: NodeId) {
+        self.change(node, |entry| {
+            if entry.awaited.take().is_some() {
+                self.settling.send_replace(());
+            }
+        });
+    }
+
+    /// Has open pages look again. A node without engines changes none.
+    fn tell_news(&self, inventory: &Inventory) {
+        if !inventory.sources.is_empty() {
+            self.news.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// When a node was last heard, in milliseconds since 1970; 0 for never.
+    fn heard_ms(&self, standing: Option<&Standing>) -> u64 {
+        let now = self.node.now();
+        // Most members are seldom heard directly, but their neighbours miss them within seconds.
+        let missed = standing.filter(|it| it.was_alive && is_away(Some(it)));
+        let missed = missed.map(|it| it.since.saturating_sub(MISSED_WITHIN));
+        let heard = standing.and_then(|it| it.heard).max(missed);
+        let silent = heard.map(|heard| now.mono.saturating_sub(heard));
+        silent.map_or(0, |silent| now.wall_ms.saturating_sub(silent.as_millis() as u64))
+    }
+
+    fn change(&self, node: NodeId, change: impl FnOnce(&mut Entry)) {
+        self.entries().get_mut(&node).map(change);
+    }
+
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<NodeId, Entry>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn is_away(standing: Option<&Standing>) -> bool {
+    standing.is_some_and(|standing| matches!(standing.state, State::Down | State::Left))
+}

@@ -1,0 +1,10 @@
+//! Services that run on top of a member: authentication, applying settings to the host,
+//! certificates, guests, and the outbound HTTP and mail clients.
+
+pub mod access;
+pub mod acme;
+pub mod apply;
+pub mod certs;
+pub mod challenges;
+pub mod guests;
+pub mod outside;

@@ -1,0 +1,168 @@
+//! Mail, and its way to a mail server (RFC 5321).
+
+use std::fmt::Debug;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use lettre::Message;
+use lettre::message::Mailbox;
+use lettre::message::header::ContentType;
+use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
+use lettre::transport::smtp::client::{AsyncSmtpConnection, AsyncTokioStream, TlsParameters};
+use lettre::transport::smtp::extension::{ClientId, MailBodyParameter, MailParameter};
+use lettre::transport::smtp::{self, commands};
+use peerage_host::config::host_name;
+use peerage_model::notify::{Letter, Mail, Security, Smtp};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf, Take};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tracing::warn;
+
+use super::Outside;
+
+/// How long a server that has taken the mail may take to say goodbye.
+const GOODBYE_MAX: Duration = Duration::from_secs(1);
+
+/// How much a server may say on one connection, in bytes.
+const READ_BYTES_MAX: u64 = 256 * 1024;
+
+/// One mail with these letters.
+///
+/// # Errors
+/// An address is none that mail can be sent to.
+pub fn compose(mail: &Mail, letters: &[Letter]) -> Result<Message, String> {
+    let address = |text: &str| {
+        text.parse().map_err(|error| format!("{text} is no address for mail: {error}"))
+    };
+    let from = mail.from_address.clone().unwrap_or_else(|| format!("peerage@{}", host_name()));
+    let from = Mailbox::new(Some(mail.author.clone()), address(&from)?);
+    let id = format!("<{:032x}@{}>", rand::random::<u128>(), from.email.domain());
+    let (subject, text) = Letter::mail(letters);
+    let mut head = Message::builder().from(from).subject(subject).message_id(Some(id));
+    for to in &mail.mailto {
+        head = head.to(Mailbox::new(None, address(to)?));
+    }
+    head.header(ContentType::TEXT_PLAIN)
+        .body(text)
+        .map_err(|error| format!("the mail cannot be made: {error}"))
+}
+
+impl Outside {
+    /// Hands a mail to a mail server.
+    ///
+    /// # Errors
+    /// The server cannot be reached or trusted, or refuses the user or the mail; with its own words.
+    pub async fn send_mail(&self, to: &Smtp, mail: &Message) -> Result<(), String> {
+        let (stream, hello) =
+            (self.connect(&to.server, to.port()).await?, ClientId::Domain(host_name()));
+        let sending = async {
+            let peer = stream.peer_addr()?;
+            let stream = match to.mode {
+                Security::Tls => bounded(self.roots.secure(stream, &to.server, true).await?, peer),
+                Security::Starttls | Security::Insecure => bounded(stream, peer),
+            };
+            let mut connection =
+                AsyncSmtpConnection::connect_with_transport(stream, &hello).await?;
+            if to.mode == Security::Starttls {
+                let name = to.server.clone();
+                // This reads the certificate authorities of the host.
+                let tls = spawn_blocking(move || TlsParameters::new(name)).await??;
+                connection.starttls(tls, &hello).await?;
+            }
+            if let Some(user) = to.username.clone() {
+                let credentials = Credentials::new(user, to.password.clone().unwrap_or_default());
+                connection.auth(DEFAULT_MECHANISMS, &credentials).await?;
+            }
+            hand_over(&mut connection, mail).await?;
+            let _ = timeout(GOODBYE_MAX, connection.quit()).await;
+            Ok(())
+        };
+        sending.await.map_err(|error: Box<dyn std::error::Error + Send + Sync>| {
+            let words = error.to_string().replace(char::is_control, " ");
+            format!("the mail server did not take the mail: {words:.300}")
+        })
+    }
+}
+
+/// Sends a mail to all recipients that the server takes: one address that does not exist any more must not keep it
+/// from the others.
+async fn hand_over(
+    connection: &mut AsyncSmtpConnection,
+    mail: &Message,
+) -> Result<(), smtp::Error> {
+    let (envelope, text) = (mail.envelope(), mail.formatted());
+    // Only addresses can be other than ASCII (RFC 6531): all else is encoded.
+    let options = match text.is_ascii() {
+        true => Vec::new(),
+        false => {
+            vec![MailParameter::SmtpUtfEight, MailParameter::Body(MailBodyParameter::EightBitMime)]
+        }
+    };
+    connection.command(commands::Mail::new(envelope.from().cloned(), options)).await?;
+    let mut left = envelope.to().len();
+    for to in envelope.to() {
+        match connection.command(commands::Rcpt::new(to.clone(), Vec::new())).await {
+            Err(error) if error.is_permanent() && left > 1 => {
+                warn!(
+                    "the mail server takes no mail for {to}: {:.300}",
+                    error.to_string().replace(char::is_control, " ")
+                );
+                left -= 1;
+            }
+            answer => drop(answer?),
+        }
+    }
+    connection.command(commands::Data).await?;
+    connection.message(&text).await.map(drop)
+}
+
+/// A connection that ends after [`READ_BYTES_MAX`]. lettre reads a line to its end before it looks at its length.
+#[derive(Debug)]
+struct Bounded<S> {
+    stream: Take<S>,
+    peer: SocketAddr,
+}
+
+fn bounded<S: AsyncRead + 'static>(stream: S, peer: SocketAddr) -> Box<dyn AsyncTokioStream>
+where
+    Bounded<S>: AsyncTokioStream,
+{
+    Box::new(Bounded { stream: stream.take(READ_BYTES_MAX), peer })
+}
+
+impl<S: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin> AsyncTokioStream for Bounded<S> {
+    fn peer_addr(&self) -> io::Result<SocketAddr> {
+        Ok(self.peer)
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Bounded<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, into)
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Bounded<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(self.stream.get_mut()).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(self.stream.get_mut()).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(self.stream.get_mut()).poll_shutdown(cx)
+    }
+}

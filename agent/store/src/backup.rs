@@ -1,0 +1,504 @@
+//! Backup files: journals that no agent writes to.
+//!
+//! A backup has the records of a journal, so it is read by the same code. It holds the replica; with an
+//! identity also the node's key, and all else that the journal holds. A file counts as whole if its header,
+//! each record and its closing mark are there, and nothing lies behind them.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use peerage_types::id::NodeId;
+use peerage_types::identity::Keypair;
+use rustix::fs::OFlags;
+
+use super::archive::{self, BACKUPS};
+use super::header::{HEADER_LEN, Header};
+use super::key::{self, KeyFile};
+use super::record::Value;
+use super::scan::{Located, scan};
+use super::{Disk, Image, StoreError, files, journal};
+
+/// The name under which a backup keeps the key of its node.
+const IDENTITY: &str = "identity";
+
+/// The name under which it keeps when it was made.
+const MADE: &str = "made";
+
+/// The folder of a copy until its reader has it open, that of a backup that is being received, and that of
+/// the files of a node that comes back. Where a crash left one, the next start removes it.
+const COPY: &str = ".copy";
+const SIFTED: &str = ".sifted";
+const RECEIVED: &str = ".received";
+const RETURNING: &str = ".returning";
+
+/// How large a backup may be that is received: all that a Data Center may hold, several times over.
+const RECEIVED_BYTES_MAX: u64 = 1 << 30;
+
+/// What a backup file holds.
+#[derive(Debug)]
+pub struct Backup {
+    /// The changes, and what is kept under names.
+    pub image: Image,
+    /// The node that made it; `None` where that cannot be read.
+    pub node: Option<NodeId>,
+    /// The key of that node, if the backup holds it.
+    pub key: Option<Keypair>,
+    /// When it was made, in the words of its maker; `None` of what a node kept by itself.
+    pub made: Option<String>,
+    /// What is not whole, in words.
+    pub damage: Option<String>,
+    /// How large the file is.
+    pub bytes: u64,
+    file: File,
+}
+
+/// Why a file cannot be read as a backup.
+#[derive(Debug, thiserror::Error)]
+pub enum Unreadable {
+    /// There is nothing of that name, or nothing in that folder.
+    #[error("there is no backup at {}", .0.display())]
+    Missing(PathBuf),
+    /// It is something else.
+    #[error("{} is no backup of peerage", .0.display())]
+    Foreign(PathBuf),
+    /// Another version of peerage wrote it.
+    #[error("{} has format {found}, and this version of peerage reads format {}", path.display(), super::header::FORMAT)]
+    Format {
+        /// The file.
+        path: PathBuf,
+        /// Its format.
+        found: u16,
+    },
+    /// The operating system refused.
+    #[error("cannot read {}: {error}", path.display())]
+    Failed {
+        /// The file.
+        path: PathBuf,
+        /// What it said.
+        error: io::Error,
+    },
+}
+
+impl Backup {
+    /// Reads a backup file, or the folder of a backup that a node kept when it left, was removed or was
+    /// reset. What is damaged is no error here: [`damage`](Self::damage) tells it.
+    ///
+    /// # Errors
+    /// [`Unreadable`].
+    pub fn read(path: &Path) -> Result<Self, Unreadable> {
+        let failed = |error: io::Error| match error.kind() {
+            io::ErrorKind::NotFound => Unreadable::Missing(path.to_owned()),
+            _ => Unreadable::Failed { path: path.to_owned(), error },
+        };
+        if fs::metadata(path).map_err(failed)?.is_dir() {
+            let mut backup =
+                Self::read_file(open(&path.join(journal::NAME)).map_err(failed)?, path)?;
+            if let (None, Ok(KeyFile::Whole(key))) =
+                (&backup.key, KeyFile::read(&path.join(key::NAME)))
+            {
+                backup.key = Some(*key).filter(|key| Some(key.node_id()) == backup.node);
+            }
+            return Ok(backup);
+        }
+        Self::read_file(open(path).map_err(failed)?, path)
+    }
+
+    /// Reads an open backup file; `path` is what it is called.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read).
+    pub fn read_file(file: File, path: &Path) -> Result<Self, Unreadable> {
+        let failed = |error| Unreadable::Failed { path: path.to_owned(), error };
+        let metadata = file.metadata().map_err(failed)?;
+        let mut begin = [0; HEADER_LEN];
+        if !metadata.is_file() || file.read_exact_at(&mut begin, 0).is_err() {
+            return Err(Unreadable::Foreign(path.to_owned()));
+        }
+        if !Header::is_of_journal(&begin) {
+            return Err(Unreadable::Foreign(path.to_owned()));
+        }
+        let header = Header::parse(&begin);
+        if let Header::Format(found) = header {
+            return Err(Unreadable::Format { path: path.to_owned(), found });
+        }
+        let bytes = metadata.len();
+        let replay = scan(&file, bytes, |value, _| value.into()).map_err(failed)?.replay;
+        let (is_closed, owner) =
+            (replay.contents.marked && replay.end == bytes, replay.contents.owner);
+        let mut image = journal::image(replay.contents);
+        image.damage.header = header == Header::Damaged;
+        let damage = match (image.damage.is_none(), is_closed) {
+            (true, true) => None,
+            (true, false) => Some("its end is missing".to_owned()),
+            (false, _) => Some(image.damage.to_string()),
+        };
+        let key = image.meta.remove(IDENTITY).and_then(|text| key::parse(&text));
+        let made = image.meta.remove(MADE).and_then(|made| String::from_utf8(made).ok());
+        Ok(Self { image, node: owner, key, made, damage, bytes, file })
+    }
+
+    /// Writes the journal and the key of the backup's node for a data folder, beside what is there.
+    /// `beside` is kept under names, too.
+    pub(super) fn returning<'f>(
+        &self,
+        folder: &'f Path,
+        beside: &BTreeMap<String, Vec<u8>>,
+    ) -> Result<Returning<'f>, StoreError> {
+        let key = self.key.as_ref().expect("the caller has looked for the key");
+        let journal = begin(&folder.join(BACKUPS), RETURNING)?;
+        let returning = Returning { folder, journal };
+        let keeps = |name: &str| ![IDENTITY, MADE].contains(&name);
+        sift(&self.file, &returning.journal, Some(key.node_id()), keeps, beside)?;
+        key::prepare(returning.journal.parent().expect("it lies in a folder"), key)?;
+        Ok(returning)
+    }
+}
+
+/// The journal and the key of a node that comes back, whole on disk, and not in their places yet. They are
+/// removed if they never get there.
+pub(super) struct Returning<'f> {
+    folder: &'f Path,
+    journal: PathBuf,
+}
+
+impl Returning<'_> {
+    /// Puts them into the data folder, which holds no node's data any more. The key gets its name last, as
+    /// that of a new node does.
+    pub(super) fn publish(self) -> Result<(), StoreError> {
+        let key = self.journal.with_file_name(key::FRESH);
+        journal::rename(&key, &self.folder.join(key::FRESH))?;
+        journal::rename(&self.journal, &self.folder.join(journal::NAME))?;
+        key::publish(self.folder).map(drop)
+    }
+}
+
+impl Drop for Returning<'_> {
+    fn drop(&mut self) {
+        remove(&self.journal);
+    }
+}
+
+/// Copies all that a disk holds, if all of it can be read. The copy has no name any more: it is gone once
+/// it is closed.
+pub(super) fn copy(disk: &mut impl Disk, backups: &Path) -> Result<File, StoreError> {
+    let place = begin(backups, COPY)?;
+    let copied = disk.copy_to(&place).and_then(|lost| match lost.is_none() {
+        true => taken(&place),
+        false => Err(StoreError::Damaged(lost)),
+    });
+    remove(&place);
+    copied
+}
+
+/// The backup file of a node, made of such a copy at the time `made`. Without the node's key, nothing that
+/// the journal keeps under names goes in.
+pub(super) fn sifted(
+    copy: &File,
+    backups: &Path,
+    node: &NodeId,
+    key: Option<&Keypair>,
+    made: &str,
+) -> Result<File, StoreError> {
+    let mut beside = BTreeMap::from([(MADE.to_owned(), made.into())]);
+    beside.extend(key.map(|key| (IDENTITY.to_owned(), key::text(key).into_bytes())));
+    let place = begin(backups, SIFTED)?;
+    let sifted =
+        sift(copy, &place, Some(*node), |_| key.is_some(), &beside).and_then(|()| taken(&place));
+    remove(&place);
+    sifted
+}
+
+/// Adds a part to the backup that is being received, behind its first `at` bytes; 0 begins a new one.
+/// Returns how many bytes are there now, which are `at` where the part does not fit behind them.
+///
+/// # Errors
+/// [`StoreError`]; what was received before may be there still.
+pub fn receive(folder: &Path, at: u64, part: &[u8]) -> Result<u64, StoreError> {
+    let backups = folder.join(BACKUPS);
+    let place = match at {
+        0 => begin(&backups, RECEIVED)?,
+        _ => received(folder).join(journal::NAME),
+    };
+    let attempt = || -> io::Result<u64> {
+        let mut options = OpenOptions::new();
+        options.append(true).create(at == 0).mode(0o600);
+        let mut file = match files::open(&place, &mut options) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+            file => file?,
+        };
+        let there = file.metadata()?.len();
+        if there != at || at + part.len() as u64 > RECEIVED_BYTES_MAX {
+            return Ok(there);
+        }
+        file.write_all(part)?;
+        Ok(at + part.len() as u64)
+    };
+    attempt().map_err(|e| StoreError::io("write", &place, &e))
+}
+
+/// Where the backup lies that is being received.
+pub fn received(folder: &Path) -> PathBuf {
+    folder.join(BACKUPS).join(RECEIVED)
+}
+
+/// Takes out of the backup that was received what its node kept under names, its private keys above all.
+///
+/// # Errors
+/// [`StoreError`]; it is then as it was received.
+pub fn strip_received(folder: &Path) -> Result<(), StoreError> {
+    let place = received(folder).join(journal::NAME);
+    let fresh = place.with_file_name(journal::FRESH);
+    sift(&taken(&place)?, &fresh, None, |name| name == MADE, &BTreeMap::new())?;
+    journal::rename(&fresh, &place)
+}
+
+/// Keeps the backup that was received among those of the data folder, under this name. Returns its folder.
+///
+/// # Errors
+/// [`StoreError`]; it lies where it was received.
+pub fn keep_received(folder: &Path, name: &str) -> Result<PathBuf, StoreError> {
+    archive::adopt(&received(folder), &folder.join(BACKUPS), name)
+}
+
+/// Forgets the backup that was received.
+pub fn forget_received(folder: &Path) {
+    remove(&received(folder).join(journal::NAME));
+}
+
+/// Removes what a crash left of copies, and of a backup that was received in part.
+pub(super) fn tidy(folder: &Path) {
+    for name in [COPY, SIFTED, RECEIVED, RETURNING] {
+        remove(&folder.join(BACKUPS).join(name).join(journal::NAME));
+    }
+}
+
+/// Makes an empty folder of this name among the backups; returns the path of the journal to write there.
+fn begin(backups: &Path, name: &str) -> Result<PathBuf, StoreError> {
+    archive::make_folder(backups)?;
+    let folder = backups.join(name);
+    let attempt = || -> io::Result<()> {
+        match fs::remove_dir_all(&folder) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => DirBuilder::new().mode(0o700).create(&folder),
+        }
+    };
+    attempt().map_err(|e| StoreError::io("create", &folder, &e))?;
+    Ok(folder.join(journal::NAME))
+}
+
+fn taken(place: &Path) -> Result<File, StoreError> {
+    let file = files::open(place, OpenOptions::new().read(true));
+    file.map_err(|e| StoreError::io("open", place, &e))
+}
+
+/// Removes what [`begin`] made, if it is there. Where that fails, the next one of that name removes it.
+fn remove(place: &Path) {
+    if let Some(folder) = place.parent()
+        && let Err(error) = fs::remove_dir_all(folder)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, folder = %folder.display(), "a copy could not be removed");
+    }
+}
+
+/// Where a value of the new file comes from.
+enum Source {
+    There(Located),
+    Here(Value),
+}
+
+/// Writes a new journal file with the replica of another, what that keeps under the names that `keeps`
+/// admits, and what is `beside`. It is that of `node`, or else of the node that the other one names.
+fn sift(
+    from: &File,
+    to: &Path,
+    node: Option<NodeId>,
+    keeps: impl Fn(&str) -> bool,
+    beside: &BTreeMap<String, Vec<u8>>,
+) -> Result<(), StoreError> {
+    let scanned = from
+        .metadata()
+        .and_then(|found| scan(from, found.len(), |_, located| Source::There(located)));
+    let replay = scanned.map_err(|e| StoreError::io("copy into", to, &e))?.replay;
+    let mut contents = replay.contents;
+    let node = node.or(contents.owner).unwrap_or(NodeId([0; 32]));
+    contents.meta.retain(|name, _| keeps(name));
+    let beside = beside.iter().map(|(name, value)| (name.clone(), Source::Here(value[..].into())));
+    contents.meta.extend(beside);
+    journal::create(to, &node, replay.commit, &contents, |source| match source {
+        Source::Here(value) => Ok(value.clone()),
+        Source::There(located) => {
+            let mut bytes = vec![0; located.len];
+            from.read_exact_at(&mut bytes, located.at)?;
+            Ok(bytes.into())
+        }
+    })
+}
+
+/// Opens what somebody names. A pipe in its place would hold the reader up for ever.
+fn open(path: &Path) -> io::Result<File> {
+    let flags = OFlags::NONBLOCK.bits().cast_signed();
+    OpenOptions::new().read(true).custom_flags(flags).open(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::suite::{change, change_bytes, flip, home, journal as on};
+    use super::super::{Folder, Home, Write};
+    use super::*;
+
+    /// A backup of a folder with two changes and a secret value of its own.
+    fn backup(folder: &Path, key: Option<&Keypair>) -> Vec<u8> {
+        let mut disk = on(folder);
+        let secret = Write::Meta { name: "web", value: b"a key".into() };
+        disk.commit(&[change(1, 1), change(1, 2), secret]).unwrap();
+        let backups = folder.join(BACKUPS);
+        let copy = copy(&mut disk, &backups).unwrap();
+        let node = key.map_or(NodeId([7; 32]), Keypair::node_id);
+        let file = sifted(&copy, &backups, &node, key, "now").unwrap();
+        assert_eq!(fs::read_dir(&backups).unwrap().count(), 0, "nothing is left behind");
+        let mut bytes = vec![0; file.metadata().unwrap().len().try_into().unwrap()];
+        file.read_exact_at(&mut bytes, 0).unwrap();
+        bytes
+    }
+
+    #[test]
+    fn a_backup_has_no_secret_of_its_node_unless_that_was_asked_for() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        fs::write(&path, backup(dir.path(), None)).unwrap();
+        let found = Backup::read(&path).unwrap();
+        assert_eq!((found.damage, found.node), (None, Some(NodeId([7; 32]))));
+        assert_eq!(found.image.changes.len(), 2);
+        assert_eq!((found.image.meta.len(), found.made.as_deref()), (0, Some("now")));
+        assert!(found.key.is_none());
+        assert!(!fs::read(&path).unwrap().windows(5).any(|bytes| bytes == b"a key"));
+    }
+
+    /// A change that did not match its checksum any more was left out of the copy, and the copy passed for
+    /// whole.
+    #[test]
+    fn no_backup_is_made_of_a_journal_that_lost_something() {
+        for (lost, is_rewritten) in [(1, false), (1, true), (2, false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let backups = dir.path().join(BACKUPS);
+            let mut disk = on(dir.path());
+            disk.commit(&[change(1, 1)]).unwrap();
+            disk.commit(&[change(1, 2)]).unwrap();
+            flip(&dir.path().join("journal"), &change_bytes(1, lost));
+            if is_rewritten {
+                disk.compact().unwrap();
+            }
+
+            let refused = copy(&mut disk, &backups).unwrap_err();
+
+            assert!(matches!(refused, StoreError::Damaged(_)), "{refused}");
+            assert!(refused.remedy().contains("Restart the agent"));
+            assert_eq!(fs::read_dir(&backups).unwrap().count(), 0, "nothing is left behind");
+            archive::archive(&mut disk, &backups, "left").expect("a node can leave all the same");
+            disk.commit(&[change(2, 1)]).unwrap();
+            copy(&mut disk, &backups).expect("what was lost was of the Data Center before");
+        }
+    }
+
+    #[test]
+    fn every_flipped_bit_and_every_cut_of_a_backup_shows() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let key = Keypair::from_seed([3; 32]);
+        let whole = backup(dir.path(), Some(&key));
+        let is_whole = |bytes: &[u8]| {
+            fs::write(&path, bytes).unwrap();
+            Backup::read(&path).is_ok_and(|backup| backup.damage.is_none())
+        };
+        assert!(is_whole(&whole));
+        for at in 0..whole.len() {
+            let mut flipped = whole.clone();
+            flipped[at] ^= 1 << (at % 8);
+            assert!(!is_whole(&flipped), "byte {at}");
+            assert!(!is_whole(&whole[..at]), "{at} bytes");
+        }
+        let longer = [&whole[..], b"x"].concat();
+        assert!(!is_whole(&longer));
+    }
+
+    #[test]
+    fn a_folder_becomes_that_of_the_backups_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let key = Keypair::from_seed([3; 32]);
+        fs::write(&path, backup(dir.path(), Some(&key))).unwrap();
+        let there = tempfile::tempdir().unwrap();
+        let found = Backup::read(&path).unwrap();
+        let folder = std::sync::Arc::new(Folder::open(there.path()).unwrap());
+        let told = [("told".to_owned(), b"x".into())].into();
+        assert!(Home::bring_back(&folder, "reset", &found, &told).unwrap().is_none());
+        let home = Home::open(folder).unwrap();
+        assert_eq!(home.key.node_id(), key.node_id());
+        assert_eq!((home.image.changes.len(), home.is_behind), (2, false));
+        let names: Vec<_> = home.image.meta.keys().map(String::as_str).collect();
+        assert_eq!(names, ["told", "web"]);
+    }
+
+    /// On a full disk the old files were set aside before it showed that the new ones have no room.
+    #[test]
+    fn a_folder_stays_as_it_is_where_the_backup_cannot_be_written_into_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        fs::write(&path, backup(dir.path(), Some(&Keypair::from_seed([3; 32])))).unwrap();
+        let there = tempfile::tempdir().unwrap();
+        let node = home(there.path()).key.node_id();
+        let folder = loop {
+            // The store's thread may still be letting go of it.
+            if let Ok(folder) = Folder::open(there.path()) {
+                break std::sync::Arc::new(folder);
+            }
+        };
+        let mut found = Backup::read(&path).unwrap();
+        found.file = OpenOptions::new().append(true).open(&path).unwrap();
+
+        Home::bring_back(&folder, "before", &found, &BTreeMap::new()).unwrap_err();
+
+        assert_eq!(Home::open(folder).unwrap().key.node_id(), node);
+        assert_eq!(fs::read_dir(there.path().join(BACKUPS)).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_backup_that_was_received_is_kept_without_the_keys_of_its_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let key = Keypair::from_seed([3; 32]);
+        receive(dir.path(), 0, &backup(dir.path(), Some(&key))).unwrap();
+        strip_received(dir.path()).unwrap();
+        let kept = keep_received(dir.path(), "restored").unwrap();
+        let found = Backup::read(&kept).unwrap();
+        assert_eq!((found.damage, found.node), (None, Some(key.node_id())));
+        assert_eq!((found.image.changes.len(), found.made.as_deref()), (2, Some("now")));
+        assert!(found.key.is_none() && found.image.meta.is_empty());
+        assert_eq!(fs::read_dir(kept).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_start_removes_a_backup_that_was_received_in_part() {
+        let dir = tempfile::tempdir().unwrap();
+        receive(dir.path(), 0, b"abc").unwrap();
+        let _home = home(dir.path());
+        assert!(!received(dir.path()).exists());
+    }
+
+    #[test]
+    fn parts_are_taken_in_their_order_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(receive(dir.path(), 3, b"x").unwrap(), 0);
+        assert_eq!(receive(dir.path(), 0, b"abc").unwrap(), 3);
+        assert_eq!(receive(dir.path(), 2, b"xx").unwrap(), 3);
+        assert_eq!(receive(dir.path(), 3, b"de").unwrap(), 5);
+        let kept = keep_received(dir.path(), "restored").unwrap();
+        assert_eq!(fs::read(kept.join("journal")).unwrap(), b"abcde");
+        assert_eq!(receive(dir.path(), 0, b"z").unwrap(), 1);
+        forget_received(dir.path());
+        assert!(!received(dir.path()).exists());
+    }
+}

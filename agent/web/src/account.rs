@@ -1,0 +1,136 @@
+//! The page about whoever is signed in: its rights, and its sessions.
+
+use axum::extract::Form;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::ApiError;
+use peerage_api::access::{
+    EndSession, GetSelf, ListSessions, ListTokens, Myself, Session, SetPassword,
+};
+use peerage_model::access::Verb;
+use serde::Deserialize;
+
+use super::codes;
+use super::page::{Width, answering, field, panel, wrong};
+use super::permissions::own_tokens;
+use super::sessions;
+use super::view::View;
+
+pub(super) async fn show(view: View) -> Response {
+    page(&view, None).await
+}
+
+/// What the forms send.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Typed {
+    /// The session that is to end.
+    session: Option<String>,
+    current: String,
+    password: String,
+}
+
+/// Ends a session, or takes another password.
+pub(super) async fn change(view: View, Form(typed): Form<Typed>) -> Response {
+    let done = match typed.session {
+        Some(id) => view.ask(EndSession { id, user: None }).await.map(drop),
+        None => {
+            let user = match &view.asking.who {
+                Ok(caller) => caller.to_string(),
+                Err(_) => String::new(),
+            };
+            let (password, current) = (typed.password, Some(typed.current));
+            view.ask(SetPassword { user, password, current }).await.map(drop)
+        }
+    };
+    match done {
+        Ok(()) => Redirect::to("/account").into_response(),
+        Err(error) => page(&view, Some(&error)).await,
+    }
+}
+
+async fn page(view: &View, error: Option<&ApiError>) -> Response {
+    let asked = async {
+        let myself = view.ask(GetSelf {}).await?;
+        Ok((myself, view.ask(ListSessions::default()).await?.all()))
+    };
+    let (myself, sessions) = match asked.await {
+        Ok(answers) => answers,
+        Err(other) => return view.failed(error.unwrap_or(&other)),
+    };
+    // Users of the host have no tokens: these belong to users of the Data Center.
+    let own = view.asking.who.as_ref().ok().and_then(|caller| caller.user());
+    let own = own.map(|user| user.id.to_string());
+    let mut tokens = view.listed(ListTokens {}).await;
+    tokens.retain(|token| token.user == myself.name);
+    let words = &view.words().account;
+    let end = |session: &Session| {
+        html! {
+            form method="post" action="/account" {
+                input type="hidden" name="session" value=(session.id);
+                button.btn.quiet.s-btn { (words.end_it) }
+            }
+        }
+    };
+    let title = (words.you_are)(&myself.name);
+    let input = |name: &str, kind: &str| {
+        html! { input id=(name) name=(name) type="password" required autocomplete=(kind); }
+    };
+    let content = html! {
+        header.head { h1 { (title) } }
+        div.stack {
+            @if let Some(error) = error { (wrong(error)) }
+            section.panel {
+                header { h2 { (words.sessions) } }
+                (sessions::table(view, &sessions, end))
+            }
+            @if myself.user {
+                form.panel method="post" action="/account" {
+                    header { h2 { (words.new_password) } }
+                    div.body.fields.two {
+                        (field("current", words.current, "", &input("current", "current-password")))
+                        (field("password", words.new_password, words.password_help, &input("password", "new-password")))
+                    }
+                    div.foot { button.btn { (words.change_it) } span.why { (words.signs_out) } }
+                }
+            }
+            @if myself.user { (codes::standing(view, &myself)) }
+            @if let Some(own) = own { (own_tokens(view, &tokens, &own)) }
+            (panel(words.may, &rights(view, &myself)))
+        }
+    };
+    let page = match view.datacenter().is_empty() {
+        true => view.page(&title, Width::Wide, &content),
+        false => view.framed(&title, "rights", None, &content),
+    };
+    answering(error, page)
+}
+
+/// What the reader may do, and why.
+fn rights(view: &View, myself: &Myself) -> Markup {
+    let words = &view.words().account;
+    let first = myself.rights.first().map(|held| held.reason.as_str()).unwrap_or_default();
+    let all = myself.rights.iter().all(|held| held.everywhere && held.reason == first);
+    html! {
+        @if myself.rights.is_empty() {
+            p { (words.nothing) }
+        } @else if all && myself.rights.len() == Verb::ALL.len() {
+            p { (words.all_everywhere) span lang="en" { (first) } (view.words().shell.stop) }
+        } @else {
+            table.cards {
+                thead { tr { th { (words.right) } th { (words.at) } th { (words.why) } } }
+                tbody {
+                    @for held in &myself.rights {
+                        tr data-key=(held.right) {
+                            td.lead-c data-th=(words.right) { code { (held.right) } }
+                            td data-th=(words.at) {
+                                (if held.everywhere { words.everywhere } else { words.in_places })
+                            }
+                            td.soft data-th=(words.why) lang="en" { (held.reason) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

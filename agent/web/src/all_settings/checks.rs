@@ -1,0 +1,68 @@
+//! Which nodes lack changes, and whether the history is what its writers signed.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::Operation as _;
+use peerage_api::going_back::{Verified, VerifyHistory};
+use peerage_api::members::{Lag, ListLag};
+use peerage_server::api::Answer;
+
+use super::page;
+use crate::view::View;
+
+/// Where the page is.
+pub(crate) const PATH: &str = "/checks";
+
+pub(crate) async fn show(view: View) -> Response {
+    checks(&view, None).await
+}
+
+/// Checks the signatures. That takes long, so an open page does not do it again at each change.
+pub(crate) async fn verify(view: View) -> Response {
+    checks(&view, Some(view.ask(VerifyHistory {}).await)).await
+}
+
+async fn checks(view: &View, verified: Option<Answer<Verified>>) -> Response {
+    let words = &view.words().all_settings;
+    let members = view.listed(ListLag {}).await;
+    let panels = html! {
+        section.panel { header { h2 { (words.copies) } } (lag(view, &members)) }
+        form.panel method="post" action=(PATH) {
+            header { h2 { (words.signatures) } }
+            div.body {
+                p.soft { (words.signatures_means) }
+                @if let Some(Ok(Verified { changes, wrong, .. })) = &verified {
+                    @if wrong.is_empty() { p role="status" { span.s.wrap.pass { ((words.verified)(*changes)) } } }
+                    @for change in wrong {
+                        p lang="en" { span.s.wrap.warn { (change.path) ", " (change.writer) ": " (change.why) } }
+                    }
+                }
+            }
+            div.foot { (view.may_not(VerifyHistory {}.right()).unwrap_or_else(|| html! { button.btn { (words.verify) } })) }
+        }
+    };
+    page(view, words.check, verified.and_then(Result::err).as_ref(), &panels)
+}
+
+fn lag(view: &View, members: &[Lag]) -> Markup {
+    let (words, settings) = (&view.words().all_settings, &view.words().settings);
+    html! {
+        table.cards {
+            thead { tr { @for heading in [settings.node, settings.held_there, words.behind, words.since, words.why] { th { (heading) } } } }
+            tbody {
+                @for member in members {
+                    tr data-key=(member.id) {
+                        td.lead-c data-th=(settings.node) { b { (member.name) } }
+                        td data-th=(settings.held_there) {
+                            @if member.in_sync { span.s.pass { (settings.latest_state) } }
+                            @else { span.s.behind { (settings.older_state) } }
+                        }
+                        td data-th=(words.behind) { @if let Some(behind) = member.behind { (behind) } }
+                        td data-th=(words.since) { @if let Some(since) = &member.since { (view.time(since)) } }
+                        td data-th=(words.why) lang="en" { (member.message.as_deref().unwrap_or_default()) }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! The page of one certificate. Where each node has its own, it shows the worst, or that of a chosen node.
+
+use axum::extract::{Form, Path, Query};
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::ApiError;
+use peerage_api::certs::{
+    Cert, CertInstance, CertState, GetCert, OrderCert, RemoveCert, RevocationReason, RevokeCert,
+    Step,
+};
+use peerage_api::text::url_encoded;
+use serde::Deserialize;
+
+use super::standing::{findings, issuer, moment, names, state, steps, text, why};
+use super::{CERTS, Doubt, TOPIC, below, crumbs, modify, wish};
+use crate::page::{answering, field, wrong};
+use crate::view::View;
+
+/// How many nodes are listed, those that lack the certificate first.
+const NODES_MAX: usize = 100;
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Deed {
+    Order,
+    Renew,
+    Revoke,
+    Remove,
+}
+
+/// What the URL or a form says.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Chosen {
+    /// The node whose own certificate is meant; empty for all.
+    on: String,
+    reason: RevocationReason,
+}
+
+pub(super) async fn show(
+    view: View,
+    Path(name): Path<String>,
+    Query(chosen): Query<Chosen>,
+) -> Response {
+    page(&view, name, &chosen.on, None).await
+}
+
+pub(super) async fn change(
+    view: View,
+    Path((cert, deed)): Path<(String, Deed)>,
+    Form(chosen): Form<Chosen>,
+) -> Response {
+    let (name, on) = (cert.clone(), Some(chosen.on.clone()).filter(|on| !on.is_empty()));
+    let error = match deed {
+        Deed::Order | Deed::Renew => {
+            view.ask(OrderCert { name, on, renew: deed == Deed::Renew }).await.err()
+        }
+        Deed::Revoke => view.ask(RevokeCert { name, on, reason: chosen.reason }).await.err(),
+        Deed::Remove => view.ask(RemoveCert { name }).await.err(),
+    };
+    match error {
+        Some(error) => page(&view, cert, &chosen.on, Some(&error)).await,
+        None if deed == Deed::Remove => Redirect::to(CERTS).into_response(),
+        None => Redirect::to(&below(CERTS, &cert)).into_response(),
+    }
+}
+
+pub(super) async fn ask(view: View, Path((name, deed)): Path<(String, Deed)>) -> Response {
+    let cert = match view.ask(GetCert { name }).await {
+        Ok(cert) => cert,
+        Err(error) => return view.failed(&error),
+    };
+    let (words, back) = (&view.words().certs, &below(CERTS, &cert.name));
+    let (title, means) = match deed {
+        Deed::Order | Deed::Renew => return Redirect::to(back).into_response(),
+        Deed::Revoke => (words.revoke_named, revoking(&view, &cert)),
+        Deed::Remove => (words.remove_named, html! { p { (words.remove_means) } }),
+    };
+    Doubt { title: title(&cert.name), means, action: &view.here, back }.page(&view)
+}
+
+fn revoking(view: &View, cert: &Cert) -> Markup {
+    let words = &view.words().certs;
+    let mut nodes: Vec<_> = cert.instances.iter().filter_map(|one| one.node.as_ref()).collect();
+    nodes.sort();
+    html! {
+        p { (words.revoke_means) }
+        (field("on", words.node, "", &html! {
+            select #on name="on" { option value="" { (words.all_nodes) } @for node in &nodes { option { (node) } } }
+        }))
+        (field("reason", words.reason, "", &html! {
+            select #reason name="reason" {
+                option value="unspecified" { (words.unspecified) }
+                option value="key-compromise" { (words.key_compromise) }
+                option value="superseded" { (words.superseded) }
+                option value="cessation-of-operation" { (words.cessation) }
+            }
+        }))
+    }
+}
+
+async fn page(view: &View, name: String, on: &str, error: Option<&ApiError>) -> Response {
+    let cert = match view.ask(GetCert { name }).await {
+        Ok(cert) => cert,
+        Err(missing) => return view.failed(error.unwrap_or(&missing)),
+    };
+    let chosen = cert.instances.iter().find(|instance| instance.node.as_deref() == Some(on));
+    let (shown, may_not) = (chosen.or(cert.instances.first()), view.may_not(modify(&cert.name)));
+    let is_told_at_step =
+        shown.is_some_and(|one| one.why == cert.why && one.step < Some(Step::Deployed));
+    let content = html! {
+        (crumbs(view))
+        header.head {
+            div {
+                h1.break { (cert.name) }
+                ul.facts { li { (state(view, cert.state)) } li { (issuer(view, &cert)) } li.break { (names(&cert)) } }
+            }
+            @if may_not.is_none() { (acts(view, &cert)) }
+        }
+        div.stack {
+            @if let Some(error) = error {
+                (wrong(error))
+            } @else if cert.why.is_some() && !is_told_at_step {
+                div.notice.warned { i.g.warn aria-hidden="true" {} div { (why(cert.why.as_deref())) } }
+            }
+            @if let Some(instance) = shown {
+                div.grid.even { (order(view, &cert, instance)) (leaf(view, &cert, instance)) }
+                @if !instance.findings.is_empty() { (findings(view, &instance.findings)) }
+                (nodes(view, &cert))
+            }
+            @if let Some(why) = may_not { (why) }
+        }
+    };
+    answering(error, view.framed(&cert.name, TOPIC, None, &content))
+}
+
+fn acts(view: &View, cert: &Cert) -> Markup {
+    let (words, path) = (&view.words().certs, below(CERTS, &cert.name));
+    html! {
+        div.acts {
+            @if cert.state <= CertState::Waiting {
+                form #order method="post" action={ (path) "/order" } { button.btn.primary { (words.order) } }
+            } @else if cert.state == CertState::Valid && text(cert, "type") != Some("manual") {
+                form #renew method="post" action={ (path) "/renew" } { button.btn { (words.renew) } }
+            }
+            a.btn href={ (wish::PATH) "?name=" (url_encoded(&cert.name, false)) } { (words.edit) }
+            @if cert.until_ms.is_some() && text(cert, "type") == Some("acme") {
+                a.btn.danger href={ (path) "/revoke" } { (words.revoke) }
+            }
+            a.btn.danger href={ (path) "/remove" } { (words.remove) }
+        }
+    }
+}
+
+fn order(view: &View, cert: &Cert, instance: &CertInstance) -> Markup {
+    let words = &view.words().certs;
+    html! {
+        section.panel.w7 {
+            header {
+                h2 { (words.steps) @if let Some(node) = &instance.node { " · " (node) } }
+                @if let Some(holder) = &instance.holder { span.age { ((words.orders)(holder)) } }
+            }
+            (steps(view, cert, instance))
+            div.foot { p.why { (if instance.node.is_some() { words.own_key } else { words.taken_over }) } }
+        }
+    }
+}
+
+fn leaf(view: &View, cert: &Cert, instance: &CertInstance) -> Markup {
+    let words = &view.words().certs;
+    html! {
+        section.panel.w5 {
+            header { h2 { (words.cert) } }
+            div.body {
+                dl.kv {
+                    @if let Some(leaf) = &instance.leaf {
+                        dt { (words.names) } dd { (leaf.names.join(", ")) }
+                        dt { (words.issuer) } dd { (leaf.issuer) }
+                        dt { (words.serial) } dd { code #serial data-mark { (leaf.serial) } }
+                        dt { (words.ends) } dd { (moment(view, Some(leaf.until_ms))) }
+                    } @else {
+                        dt { (words.state) } dd { (words.not_issued) }
+                    }
+                    @if instance.next_ms.is_some() {
+                        dt { (words.next_order) }
+                        dd { (moment(view, instance.next_ms)) @if instance.has_window { " " span.tag { (words.window) } } }
+                    }
+                    @if instance.failures > 0 { dt { (words.failures) } dd { (instance.failures) } }
+                    @if let Some(folder) = text(cert, "folder") { dt { (words.files) } dd { code { (folder) "/current" } } }
+                }
+            }
+        }
+    }
+}
+
+fn nodes(view: &View, cert: &Cert) -> Markup {
+    let words = &view.words().certs;
+    let rows =
+        cert.instances.iter().flat_map(|one| one.deployments.iter().map(move |on| (one, on)));
+    let mut rows: Vec<_> = rows.collect();
+    rows.sort_by_key(|&(instance, on)| (on.done, instance.state, &on.node));
+    html! {
+        section.panel #served {
+            header { h2 { (words.served_by) } span.age { ((words.of_nodes)(cert.deployed, cert.nodes)) } }
+            table.cards {
+                thead { tr { th { (words.node) } th { (words.state) } th { (words.serial) } } }
+                tbody data-calm {
+                    @for (instance, on) in rows.iter().take(NODES_MAX) {
+                        @let is_own = instance.node.is_some();
+                        tr data-key=(on.node) {
+                            td.lead-c {
+                                @if is_own { a href={ (below(CERTS, &cert.name)) "?on=" (on.node) } { b { (on.node) } } }
+                                @else { b { (on.node) } }
+                            }
+                            td {
+                                @if on.done && !is_own { span.s.pass { (words.deployed) } }
+                                @else { (state(view, instance.state)) }
+                            }
+                            td data-th=(words.serial) { code.break { (on.serial.as_deref().unwrap_or_default()) } }
+                        }
+                        @if on.fault.is_some() {
+                            tr.note data-key={ (on.node) "/note" } { td colspan="3" { (why(on.fault.as_deref())) } }
+                        }
+                    }
+                }
+            }
+            @if rows.len() > NODES_MAX { p.foot.soft { ((words.more)(rows.len() - NODES_MAX)) } }
+        }
+    }
+}

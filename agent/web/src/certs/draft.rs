@@ -1,0 +1,182 @@
+//! The form of a certificate or a plugin, made of the rules of its section. Only what was changed in it is written.
+
+use maud::{Markup, html};
+use peerage_api::settings::Fields;
+use peerage_api::{ApiError, ErrorCode};
+use peerage_model::settings::{Section, TYPE, is_secret};
+use peerage_server::api::Answer;
+use serde::Deserialize;
+
+use crate::document::{Row, known, offered, sent, wanted};
+use crate::page::field;
+use crate::section::{Offer, said, text_of_field};
+use crate::view::View;
+
+/// The fields that stand in sight beside those that are required or set. The others are folded.
+const USUAL: [&str; 8] = ["names", "shape", "nodes", "folder", "reload", "web", "listen", "data"];
+
+/// What the URL of a form says: which one to edit, or of which type to add one.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Subject {
+    pub(super) name: Option<String>,
+    #[serde(rename = "type")]
+    pub(super) kind: Option<String>,
+}
+
+/// What stands in the form.
+pub(super) struct Draft {
+    /// What the paths of its section begin with.
+    root: &'static str,
+    pub(super) name: String,
+    pub(super) kind: String,
+    pub(super) is_new: bool,
+    rows: Vec<Row>,
+}
+
+impl Draft {
+    pub(super) fn blank(root: &'static str, kind: &str) -> Self {
+        Self { root, name: String::new(), kind: kind.to_owned(), is_new: true, rows: Vec::new() }
+    }
+
+    pub(super) fn stored(root: &'static str, name: &str, fields: &Fields) -> Self {
+        let path = format!("{root}{name}");
+        let rows =
+            fields.iter().map(|(field, value)| Row::of(field, &text_of_field(&path, field, value)));
+        let kind = fields.get(TYPE).and_then(|kind| kind.as_str()).unwrap_or_default().to_owned();
+        Self { root, name: name.to_owned(), kind, is_new: false, rows: rows.collect() }
+    }
+
+    /// The draft that a form sends, and the value of the button that was pressed.
+    pub(super) fn sent(root: &'static str, form: Vec<(String, String)>) -> (Self, String) {
+        let (rows, others) = sent(form);
+        let text = |name: &str| others.get(name).map_or("", |text| text.trim()).to_owned();
+        let is_new = others.contains_key("new");
+        (Self { root, name: text("name"), kind: text(TYPE), is_new, rows }, text("button"))
+    }
+
+    /// A path in the section, by which its rules are found while there is no name yet.
+    fn path(&self) -> String {
+        format!("{}draft", self.root)
+    }
+
+    /// The fields to set, and those to take away. Adding never changes what has that name already.
+    pub(super) fn changes(&self, exists: bool) -> Answer<(Fields, Vec<String>)> {
+        if self.is_new && exists {
+            let error =
+                ApiError::new(ErrorCode::Refused, format!("the name {} is taken", self.name));
+            return Err(error.hint("choose another name"));
+        }
+        let (mut set, unset) = wanted(&self.path(), &self.rows)?;
+        if self.is_new {
+            set.insert(TYPE.to_owned(), self.kind.as_str().into());
+        }
+        Ok((set, unset))
+    }
+
+    /// The form. `choices` has the names that fields such as `account` may hold.
+    pub(super) fn form(
+        &self,
+        view: &View,
+        action: &str,
+        choices: &[(&str, Vec<String>)],
+        foot: &Markup,
+    ) -> Markup {
+        let (words, path) = (&view.words().certs, self.path());
+        let (Some(section), Some(offer)) = (Section::of(&path), Offer::of(&path, Some(&self.kind)))
+        else {
+            return Markup::default();
+        };
+        let rows = offered(&self.rows, &offer).into_iter().filter(|row| row.field != TYPE);
+        let (usual, rare): (Vec<_>, Vec<_>) = rows.partition(|row| {
+            offer.requires(&row.field)
+                || USUAL.contains(&row.field.as_str())
+                || !row.value.is_empty()
+        });
+        let of_settings = &view.words().settings;
+        let secret = if self.is_new { of_settings.secret_new } else { of_settings.secret_set };
+        let control = |row: &Row| {
+            let names =
+                choices.iter().find(|(field, names)| *field == row.field && !names.is_empty());
+            match names {
+                Some((_, names)) => choice(row, names),
+                None => known(
+                    view,
+                    row,
+                    row.before(),
+                    false,
+                    Some(&offer),
+                    is_secret(&path, &row.field).then_some(secret),
+                ),
+            }
+        };
+        html! {
+            @if self.is_new {
+                nav.sub aria-label=(words.kind) {
+                    // A manual certificate comes only by an import.
+                    @for one in section.types.iter().filter(|one| one.name != "manual") {
+                        a href={ (action) "?type=" (one.name) } title=(said(one.help, view.language))
+                            aria-current=[(one.name == self.kind).then_some("page")] { (one.name) }
+                    }
+                }
+            }
+            form.panel #draft method="post" action=(action) {
+                @if let Some(one) = section.of_type(&self.kind) { header { h2 { (said(one.help, view.language)) } } }
+                div.body.fields.two {
+                    (field("name", words.name, words.name_help, &html! {
+                        input #name name="name" value=(self.name) required readonly[!self.is_new] autocomplete="off";
+                    }))
+                    @for row in &usual { (control(row)) }
+                }
+                details {
+                    summary.foot { (words.more_fields) }
+                    div.body.fields.two { @for row in &rare { (control(row)) } }
+                }
+                div.foot { (self.marks()) (foot) }
+            }
+        }
+    }
+
+    /// What would change, with the whole draft in hidden fields for the next page.
+    pub(super) fn diff(&self) -> Markup {
+        html! {
+            dl.diff {
+                @for row in self.rows.iter().filter(|row| row.before() != row.value) {
+                    dt { (row.field) }
+                    dd {
+                        @if !row.before().is_empty() { del { (row.before()) } }
+                        @if !row.value.is_empty() { ins { (row.value) } }
+                    }
+                }
+            }
+            (self.marks())
+            input type="hidden" name="name" value=(self.name);
+            @for row in &self.rows { (row_marks(row)) input type="hidden" name="value" value=(row.value); }
+        }
+    }
+
+    fn marks(&self) -> Markup {
+        html! {
+            input type="hidden" name=(TYPE) value=(self.kind);
+            @if self.is_new { input type="hidden" name="new" value="true"; }
+        }
+    }
+}
+
+fn row_marks(row: &Row) -> Markup {
+    html! {
+        input type="hidden" name="field" value=(row.field);
+        input type="hidden" name="was" value=(row.before());
+    }
+}
+
+fn choice(row: &Row, names: &[String]) -> Markup {
+    let id = format!("field-{}", row.field);
+    html! {
+        div.field data-key=(id) data-whole {
+            label for=(id) { code { (row.field) } }
+            (row_marks(row))
+            select id=(id) name="value" { @for name in names { option selected[*name == row.value] { (name) } } }
+        }
+    }
+}

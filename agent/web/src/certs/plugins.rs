@@ -1,0 +1,130 @@
+//! The pages of ACME plugins: the list, the form, and what a test found.
+
+use axum::extract::{Form, Path, Query};
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::certs::{AcmePlugin, ListPlugins, RemovePlugin, SetPlugin, TestPlugin};
+use peerage_api::text::url_encoded;
+use peerage_api::{ApiError, ErrorCode};
+use peerage_model::certs::PLUGINS as ROOT;
+
+use super::draft::{Draft, Subject};
+use super::standing::findings;
+use super::{CERTS, Doubt, PLUGINS, below, modify, sheet, tab};
+use crate::page::amiss;
+use crate::value::text_of;
+use crate::view::View;
+
+pub(super) const FORM: &str = "/acme/edit-plugin";
+
+pub(super) async fn show(view: View) -> Response {
+    page(&view, None, &Markup::default()).await
+}
+
+pub(super) async fn test(
+    view: View,
+    Path(name): Path<String>,
+    Form(sent): Form<TestPlugin>,
+) -> Response {
+    let (words, domain) = (&view.words().certs, sent.domain.trim());
+    let test = view.ask(TestPlugin { name: name.clone(), domain: domain.to_owned() }).await;
+    let result = html! {
+        @if let Ok(test) = &test {
+            @if test.passed {
+                div.notice.good role="status" { i.g.pass aria-hidden="true" {} div { p { ((words.proves)(&name, domain)) } } }
+            } @else {
+                (amiss(&(words.proves_not)(&name, domain)))
+            }
+            (findings(&view, &test.findings))
+        }
+    };
+    page(&view, test.as_ref().err(), &result).await
+}
+
+pub(super) async fn edit(view: View, Query(subject): Query<Subject>) -> Response {
+    let draft = match subject.name {
+        None => Draft::blank(ROOT, subject.kind.as_deref().unwrap_or("standalone")),
+        Some(name) => match named(&view, &name).await {
+            Some(plugin) => Draft::stored(ROOT, &name, &plugin.fields),
+            None => {
+                return view.failed(&ApiError::new(ErrorCode::NotFound, "there is no such plugin"));
+            }
+        },
+    };
+    form(&view, &draft, None)
+}
+
+pub(super) async fn save(view: View, Form(sent): Form<Vec<(String, String)>>) -> Response {
+    let (draft, _) = Draft::sent(ROOT, sent);
+    let saved = async {
+        let (fields, unset) = draft.changes(named(&view, &draft.name).await.is_some())?;
+        view.ask(SetPlugin { name: draft.name.clone(), fields, unset }).await
+    };
+    match saved.await {
+        Ok(_) => Redirect::to(PLUGINS).into_response(),
+        Err(error) => form(&view, &draft, Some(&error)),
+    }
+}
+
+pub(super) async fn ask(view: View, Path(name): Path<String>) -> Response {
+    let words = &view.words().certs;
+    let (title, means) = ((words.remove_named)(&name), html! { p { (words.remove_plugin_means) } });
+    Doubt { title, means, action: &view.here, back: PLUGINS }.page(&view)
+}
+
+pub(super) async fn remove(view: View, Path(name): Path<String>) -> Response {
+    match view.ask(RemovePlugin { name }).await {
+        Ok(_) => Redirect::to(PLUGINS).into_response(),
+        Err(error) => page(&view, Some(&error), &Markup::default()).await,
+    }
+}
+
+async fn named(view: &View, name: &str) -> Option<AcmePlugin> {
+    view.listed(ListPlugins {}).await.into_iter().find(|plugin| plugin.name == name)
+}
+
+fn form(view: &View, draft: &Draft, error: Option<&ApiError>) -> Response {
+    let words = &view.words().certs;
+    let foot = html! { button.btn.primary { (words.save) } a.btn href=(PLUGINS) { (view.words().shell.cancel) } };
+    let title = if draft.is_new { words.add_plugin } else { &draft.name };
+    sheet(view, title, error, &draft.form(view, FORM, &[], &foot))
+}
+
+async fn page(view: &View, error: Option<&ApiError>, result: &Markup) -> Response {
+    let (plugins, words) = (view.listed(ListPlugins {}).await, &view.words().certs);
+    let add = view
+        .may_not(modify(""))
+        .unwrap_or_else(|| html! { a.btn.primary href=(FORM) { (words.add_plugin) } });
+    let content = html! {
+        (result)
+        @if plugins.is_empty() {
+            section.panel { div.nil { h2 { (words.no_plugins) } p { (words.no_plugins_how) } (add) } }
+        } @else {
+            @for plugin in &plugins { (panel(view, plugin)) }
+            div.acts { (add) }
+        }
+    };
+    tab(view, PLUGINS, error, &content).await
+}
+
+fn panel(view: &View, plugin: &AcmePlugin) -> Markup {
+    let (words, path) = (&view.words().certs, below(PLUGINS, &plugin.name));
+    let name = url_encoded(&plugin.name, false);
+    html! {
+        section.panel data-key=(plugin.name) {
+            header {
+                h2 { (plugin.name) } span.tag { (plugin.challenge) }
+                a href={ (CERTS) "?q=plugin:" (name) } { ((words.count)(plugin.certs.len())) }
+            }
+            div.body { dl.kv { @for (field, value) in &plugin.fields { dt { (field) } dd { code { (text_of(value)) } } } } }
+            @if view.why_not(modify("")).is_none() {
+                form.foot method="post" action={ (path) "/test" } {
+                    div.query { input name="domain" required placeholder=(words.test_with) aria-label=(words.test_with); }
+                    button.btn { (words.test) }
+                    a.btn.push href={ (FORM) "?name=" (name) } { (words.edit) }
+                    a.btn.danger href={ (path) "/remove" } { (words.remove) }
+                }
+            }
+        }
+    }
+}

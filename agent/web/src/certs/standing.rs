@@ -1,0 +1,126 @@
+//! How a certificate stands: its state, its steps, and what each node saw in the pre-flight.
+
+use maud::{Markup, html};
+use peerage_api::Since;
+use peerage_api::certs::{Cert, CertInstance, CertState, Finding, Step};
+
+use crate::page::{coded, sentence};
+use crate::view::View;
+
+/// The class of a state in the stylesheet, and its word.
+pub(super) fn look(view: &View, state: CertState) -> (&'static str, &'static str) {
+    let words = &view.words().certs;
+    match state {
+        CertState::Expired => ("expired", words.expired),
+        CertState::Failing => ("fail", words.failing),
+        CertState::Undeployed => ("warn", words.undeployed),
+        CertState::Due => ("due", words.due),
+        CertState::Waiting => ("behind", words.waiting),
+        CertState::Ordering => ("turning", words.ordering),
+        CertState::Deploying => ("turning", words.deploying),
+        CertState::Valid => ("pass", words.valid),
+        CertState::Disabled => ("stopped", words.disabled),
+    }
+}
+
+pub(super) fn state(view: &View, state: CertState) -> Markup {
+    let (class, word) = look(view, state);
+    html! { span.s.(class) data-mark { (word) } }
+}
+
+/// A time in milliseconds since 1970; nothing where it is unknown.
+pub(super) fn moment(view: &View, at_ms: Option<u64>) -> Markup {
+    at_ms.map(|at_ms| view.time(&Since::At(at_ms).to_string())).unwrap_or_default()
+}
+
+/// A reason in the words of the api or of the CA, which are English.
+pub(super) fn why(why: Option<&str>) -> Markup {
+    html! { @if let Some(why) = why { p.break lang="en" { (coded(&sentence(why))) } } }
+}
+
+/// A field that holds a text.
+pub(super) fn text<'c>(cert: &'c Cert, field: &str) -> Option<&'c str> {
+    cert.fields.get(field)?.as_str()
+}
+
+/// Its names, with their placeholders.
+pub(super) fn names(cert: &Cert) -> String {
+    let names = cert.fields.get("names").and_then(|names| names.as_array()).into_iter().flatten();
+    Vec::from_iter(names.filter_map(|name| name.as_str())).join(", ")
+}
+
+pub(super) fn issuer<'c>(view: &View, cert: &'c Cert) -> &'c str {
+    match text(cert, "type") {
+        Some("internal") => view.words().certs.ca,
+        Some("manual") => view.words().certs.imported,
+        _ => text(cert, "account").unwrap_or_default(),
+    }
+}
+
+/// The steps to the next certificate. An error stands at the step that it stopped.
+pub(super) fn steps(view: &View, cert: &Cert, instance: &CertInstance) -> Markup {
+    let words = &view.words().certs;
+    let steps: &[Step] = match text(cert, "type") {
+        Some("acme") => &Step::ALL,
+        _ => &[Step::Key, Step::Issued, Step::Deployed],
+    };
+    let next = steps.iter().copied().find(|step| Some(*step) > instance.step);
+    html! {
+        ol.checks #steps aria-live="polite" {
+            @for step in steps.iter().copied() {
+                @let (is_done, is_next) = (Some(step) <= instance.step, Some(step) == next);
+                @let (class, word) = match (is_done, is_next) {
+                    (true, _) => ("pass", words.done),
+                    (_, true) => look(view, instance.state),
+                    _ => ("left", words.not_yet),
+                };
+                li.failing[is_next && instance.state.needs_person()].waiting[!is_done && !is_next] {
+                    i.g.(class) role="img" aria-label=(word) {}
+                    div { (step_name(view, step)) @if is_next { (why(instance.why.as_deref())) } }
+                }
+            }
+        }
+    }
+}
+
+fn step_name(view: &View, step: Step) -> &'static str {
+    let words = &view.words().certs;
+    match step {
+        Step::Key => words.step_key,
+        Step::Queued => words.step_queued,
+        Step::Permitted => words.step_permitted,
+        Step::Ordered => words.step_ordered,
+        Step::Challenged => words.step_challenged,
+        Step::Checked => words.step_checked,
+        Step::Validated => words.step_validated,
+        Step::Issued => words.step_issued,
+        Step::Deployed => words.step_deployed,
+    }
+}
+
+/// The pre-flight, with a row for what each node saw.
+pub(super) fn findings(view: &View, findings: &[Finding]) -> Markup {
+    let words = &view.words().certs;
+    html! {
+        section.panel #findings {
+            header { h2 { (words.pre_flight) } }
+            table.cards {
+                thead { tr { th { (words.seen_from) } th { (words.name) } th { (words.looked_at) } th { (words.state) } } }
+                tbody {
+                    @for Finding { from, name, target, fault } in findings {
+                        tr {
+                            td.lead-c { b { (from) } }
+                            td.break data-th=(words.name) { (name) }
+                            td data-th=(words.looked_at) { code.break { (target) } }
+                            td {
+                                @if fault.is_some() { span.s.fail { (words.fails) } }
+                                @else { span.s.pass { (words.passes) } }
+                            }
+                        }
+                        @if fault.is_some() { tr.note { td colspan="4" { (why(fault.as_deref())) } } }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! What happens to a document as a whole: its receipt with the way back, its removal, and going back to an
+//! earlier change.
+
+use axum::extract::{Form, Path};
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::settings::{
+    Fields, GetDocument, GetHistory, HistoryEntry, RemoveDocument, Revert, StampedDocument,
+    WriteOutcome,
+};
+use peerage_api::text::url_encoded;
+use peerage_api::trial::{ConfirmTrial, Tried};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_server::api::{Answer, Due};
+use serde::Deserialize;
+
+use super::settings::{crumbs, page_of};
+use super::value::text_of;
+use super::view::View;
+
+/// How long a change is tried from a page.
+pub(super) const TRY_SECONDS: u64 = 60;
+
+/// For how long before the end of a trial its page looks again and again.
+const LOOKED_AT_SECONDS: u64 = 90;
+
+/// What the URL says after a write.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Written {
+    /// The stamp of the write.
+    saved: Option<String>,
+    /// Whether the write took an earlier one back.
+    undone: Option<String>,
+}
+
+/// The document as it is; `None` where there is none.
+pub(super) async fn current(view: &View, path: &str) -> Answer<Option<StampedDocument>> {
+    match view
+        .ask(GetDocument { path: path.to_owned(), full: true, ..GetDocument::default() })
+        .await
+    {
+        Ok(document) => Ok(Some(document.make())),
+        Err(error) if error.code == ErrorCode::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// The way to the receipt of a write.
+pub(super) fn after(path: &str, written: &WriteOutcome) -> Response {
+    let page = page_of(path);
+    // What changed nothing has no receipt: the latest change is an older one.
+    let way = match written.changed {
+        true => format!("{page}?saved={}", url_encoded(&written.stamp, false)),
+        false => page,
+    };
+    Redirect::to(&way).into_response()
+}
+
+/// How to undo a change.
+enum Undo {
+    /// Make the document as it was after the change with this stamp.
+    Revert(String),
+    /// The change made the document.
+    Remove,
+}
+
+/// The change with this stamp, if the reader made it; and how to undo it, where that takes back nothing else.
+async fn own(view: &View, path: &str, stamp: &str) -> Option<(HistoryEntry, Option<Undo>)> {
+    let history = view.ask(GetHistory { path: path.to_owned() }).await.ok()?;
+    let mut changes = history.into_iter().map(Due::make);
+    let latest = changes.next()?;
+    let is_latest = latest.stamp == stamp;
+    let change = if is_latest { latest } else { changes.find(|change| change.stamp == stamp)? };
+    if change.actor != view.asking.who.as_ref().ok()?.actor().who {
+        return None;
+    }
+    if !is_latest {
+        return Some((change, None));
+    }
+    let before = changes.next();
+    let undo = match before {
+        Some(before) if !before.removed => Some(Undo::Revert(before.stamp)),
+        // There was no document, as far as the history tells; what came from elsewhere stays.
+        None if !change.new => None,
+        _ => {
+            let fields = current(view, path).await.ok()?.map(|document| document.fields);
+            let wrote = |fields: &Fields| fields.keys().all(|field| change.set.contains_key(field));
+            fields.filter(wrote).map(|_| Undo::Remove)
+        }
+    };
+    Some((change, undo))
+}
+
+/// What the reader's write did, and who has it.
+pub(super) async fn receipt(view: &View, path: &str, written: &Written) -> Option<Markup> {
+    let stamp = written.saved.as_ref()?;
+    let (change, undo) = own(view, path, stamp).await?;
+    let words = &view.words().settings;
+    let title = match (&written.undone, change.removed) {
+        (Some(_), _) => (words.undone)(path),
+        (None, true) => (words.is_removed)(path),
+        (None, false) if change.tried_until.is_some() => (words.is_tried)(path),
+        (None, false) => (words.saved)(path),
+    };
+    Some(html! {
+        section.panel.receipt aria-live="polite" {
+            header {
+                h2 { i.g.pass aria-hidden="true" {} " " (title) }
+                @if undo.is_some() {
+                    form method="post" action={ "/undo/" (url_encoded(path, true)) } {
+                        input type="hidden" name="stamp" value=(stamp);
+                        button.btn.s-btn { (words.undo) }
+                    }
+                } @else {
+                    // Somebody has written since: undoing would take that back, too.
+                    a.btn.s-btn href={ "/history/" (url_encoded(path, true)) } { (words.history) }
+                }
+            }
+            div.body {
+                (view.receipt())
+                @if change.tried_until.is_none() { p.small.soft { (words.no_need_to_stay) } }
+            }
+        }
+    })
+}
+
+/// What the forms send.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Meant {
+    stamp: String,
+}
+
+/// What the page showed when somebody decided to keep a trial.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Seen {
+    etag: String,
+}
+
+/// Takes back the latest change, if it is still the one that the reader saw.
+pub(super) async fn undo(
+    view: View,
+    Path(path): Path<String>,
+    Form(Meant { stamp }): Form<Meant>,
+) -> Response {
+    // Whatever is written after this look is not taken back.
+    let if_match = match current(&view, &path).await {
+        Ok(document) => document.map(|document| document.etag),
+        Err(error) => return view.failed(&error),
+    };
+    let Some((_, Some(undo))) = own(&view, &path, &stamp).await else {
+        let message = "this change is not the latest any more, so that it is not undone";
+        let hint = "the history of the document shows what each change wrote, and goes back to it";
+        return view.failed(&ApiError::new(ErrorCode::Changed, message).hint(hint));
+    };
+    let undone = match undo {
+        Undo::Revert(stamp) => reverted(&view, &path, stamp, if_match).await,
+        Undo::Remove => removed(&view, &path, if_match).await,
+    };
+    match undone {
+        Ok(written) => {
+            let stamp = url_encoded(&written.stamp, false);
+            let way = format!("{}?saved={stamp}&undone=true", page_of(&path));
+            Redirect::to(&way).into_response()
+        }
+        Err(error) => view.failed(&error),
+    }
+}
+
+/// Makes what is tried in a document stay.
+pub(super) async fn confirm(
+    view: View,
+    Path(path): Path<String>,
+    Form(Seen { etag }): Form<Seen>,
+) -> Response {
+    let request =
+        ConfirmTrial { path: path.clone(), if_match: Some(etag), ..ConfirmTrial::default() };
+    match view.ask(request).await {
+        Ok(written) => after(&path, &written),
+        Err(error) => view.failed(&error),
+    }
+}
+
+/// What is tried in a document: until when, and what holds after that.
+pub(super) fn tried(view: &View, document: Option<&StampedDocument>) -> Markup {
+    let words = &view.words().settings;
+    let Some(document) = document.filter(|document| !document.tried.is_empty()) else {
+        return Markup::default();
+    };
+    let left = |tried: &Tried| view.seconds_until(&tried.until);
+    let ends_soon = document.tried.iter().filter_map(left).any(|left| left <= LOOKED_AT_SECONDS);
+    html! {
+        // The page looks again, and so shows what holds when the time is over.
+        div.notice.warned data-again[ends_soon] {
+            i.g.pending aria-hidden="true" {}
+            div {
+                @for tried in &document.tried {
+                    p { ((words.tried_until)(&tried.fields.join(", "), &tried.until)) }
+                    dl.diff {
+                        @for field in &tried.fields {
+                            dt { (field) }
+                            dd {
+                                @if let Some(now) = document.fields.get(field) { del { (text_of(now)) } }
+                                @if let Some(before) = tried.before.get(field) { ins { (text_of(before)) } }
+                            }
+                        }
+                    }
+                }
+                form method="post" action={ "/confirm/" (url_encoded(&document.path, true)) } {
+                    input type="hidden" name="etag" value=(document.etag);
+                    button.btn.primary { (words.keep) }
+                }
+            }
+        }
+    }
+}
+
+/// Makes a document what it was after an earlier change.
+pub(super) async fn revert(
+    view: View,
+    Path(path): Path<String>,
+    Form(Meant { stamp }): Form<Meant>,
+) -> Response {
+    match reverted(&view, &path, stamp, None).await {
+        Ok(written) => after(&path, &written),
+        Err(error) => view.failed(&error),
+    }
+}
+
+async fn reverted(
+    view: &View,
+    path: &str,
+    stamp: String,
+    if_match: Option<String>,
+) -> Answer<WriteOutcome> {
+    let (wait, timeout) = Default::default();
+    view.ask(Revert { path: path.to_owned(), stamp, if_match, wait, timeout }).await
+}
+
+async fn removed(view: &View, path: &str, if_match: Option<String>) -> Answer<WriteOutcome> {
+    let path = path.to_owned();
+    view.ask(RemoveDocument { path, if_match, ..RemoveDocument::default() }).await
+}
+
+/// Asks before a document is taken away, and takes it away.
+pub(super) async fn remove(view: View, Path(path): Path<String>) -> Response {
+    if view.is_answer {
+        return match removed(&view, &path, None).await {
+            Ok(written) => after(&path, &written),
+            Err(error) => view.failed(&error),
+        };
+    }
+    let words = &view.words().settings;
+    let title = (words.remove_title)(&path);
+    let content = html! {
+        (crumbs(&view, &path))
+        header.head { h1 { (title) } }
+        div.stack.page-narrow {
+            form.panel method="post" action={ "/remove-document/" (url_encoded(&path, true)) } {
+                div.body { p { (words.remove_means) } }
+                div.foot {
+                    button.btn.danger.primary { (title) }
+                    a.btn href=(page_of(&path)) { (view.words().shell.cancel) }
+                }
+            }
+        }
+    };
+    view.framed(&title, "settings", None, &content)
+}

@@ -1,0 +1,149 @@
+//! The page on which users take up the codes of an app, or give them up.
+
+use axum::extract::Form;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::ApiError;
+use peerage_api::access::{CodesOfUser, Myself, SetCodes};
+use serde::Deserialize;
+
+use super::page::{Width, answering, field, panel, wrong};
+use super::qr::code_of;
+use super::view::View;
+
+/// Where the page is.
+pub(super) const PATH: &str = "/account/codes";
+
+/// What the forms send.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Typed {
+    key: Option<String>,
+    url: String,
+    code: String,
+    current: String,
+}
+
+/// Shows a new key for the app.
+pub(super) async fn ask(view: View) -> Response {
+    match view.ask(SetCodes { user: user(&view), ..SetCodes::default() }).await {
+        Ok(new) => offer(&view, &new.key.unwrap_or_default(), &new.url.unwrap_or_default(), None),
+        Err(error) => view.failed(&error),
+    }
+}
+
+/// Puts the key in force, or ends the codes where none is sent.
+pub(super) async fn change(view: View, Form(typed): Form<Typed>) -> Response {
+    let Typed { key, url, code, current } = typed;
+    let off = key.is_none();
+    let request = SetCodes {
+        user: user(&view),
+        key: key.clone(),
+        code: Some(code),
+        current: Some(current),
+        off,
+    };
+    match (view.ask(request).await, key) {
+        (Ok(_), None) => Redirect::to("/account").into_response(),
+        (Ok(set), Some(_)) => told(&view, &set),
+        // The app has this key already.
+        (Err(error), Some(key)) => offer(&view, &key, &url, Some(&error)),
+        (Err(error), None) => view.failed(&error),
+    }
+}
+
+fn user(view: &View) -> String {
+    view.asking.who.as_ref().map(ToString::to_string).unwrap_or_default()
+}
+
+fn code(view: &View, help: &str) -> Markup {
+    let input = html! {
+        input.mono #code name="code" required autocomplete="one-time-code" spellcheck="false";
+    };
+    field("code", view.words().account.code, help, &input)
+}
+
+fn current(view: &View) -> Markup {
+    let input = html! {
+        input #current name="current" type="password" required autocomplete="current-password";
+    };
+    field("current", view.words().account.current, "", &input)
+}
+
+fn offer(view: &View, key: &str, url: &str, error: Option<&ApiError>) -> Response {
+    let words = &view.words().account;
+    // Whoever cannot use the camera types the key.
+    let groups: Vec<String> =
+        key.as_bytes().chunks(4).map(|part| String::from_utf8_lossy(part).into_owned()).collect();
+    let content = html! {
+        header.head { h1 { (words.codes) } }
+        div.stack {
+            @if let Some(error) = error { (wrong(error)) }
+            form.panel method="post" action=(PATH) {
+                div.body {
+                    input type="hidden" name="key" value=(key);
+                    input type="hidden" name="url" value=(url);
+                    div.with-qr {
+                        div.stack {
+                            p { (words.scan) }
+                            p { (words.or_type) }
+                            div.cmd { code #key { (groups.join(" ")) } (view.copying("key")) }
+                        }
+                        (code_of(url))
+                    }
+                    div.fields.two {
+                        (code(view, words.code_help))
+                        (current(view))
+                    }
+                }
+                div.foot {
+                    button.btn.primary { (words.take_up) }
+                    a.btn.quiet href="/account" { (view.words().shell.cancel) }
+                    span.why { (words.signs_out) }
+                }
+            }
+        }
+    };
+    answering(error, view.framed(words.codes, "rights", None, &content))
+}
+
+/// The recovery codes, which are shown this one time.
+fn told(view: &View, set: &CodesOfUser) -> Response {
+    let words = &view.words().account;
+    let codes = html! {
+        p { (words.recovery) }
+        pre.mono #recovery { (set.recovery.join("\n")) }
+        div.acts.first { (view.copying("recovery")) }
+        p { a.btn href="/account" { (words.have_them) } }
+    };
+    let content = html! {
+        header.head { h1 { (words.codes) } }
+        div.stack { (panel(words.in_force, &codes)) }
+    };
+    view.page(words.codes, Width::Wide, &content)
+}
+
+/// What the page about a user says of its codes.
+pub(super) fn standing(view: &View, myself: &Myself) -> Markup {
+    let words = &view.words().account;
+    html! {
+        section.panel {
+            header { h2 { (words.codes) } }
+            @match myself.codes {
+                None => {
+                    div.body { p { (words.without_codes) } }
+                    div.foot { a.btn href=(PATH) { (words.take_up) } }
+                }
+                Some(left) => {
+                    form method="post" action=(PATH) {
+                        div.body {
+                            p { ((words.with_codes)(left)) }
+                            div.fields.two { (code(view, words.any_code)) (current(view)) }
+                        }
+                        div.foot { button.btn.danger { (words.give_up) } }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! The page of conflicts: two edits as equals, and the choice between them.
+
+use axum::extract::Form;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::settings::{Conflict, Edit, ListConflicts, SettleConflict, WrittenChange};
+use peerage_api::{ApiError, ErrorCode, values};
+use peerage_model::access::{Area, Resource, Verb};
+use peerage_server::api::{Answer, Due};
+use serde::Deserialize;
+
+use super::datacenter::Tab;
+use super::page::{answering, wrong};
+use super::settings::page_of;
+use super::value::{cut, in_line, text_of};
+use super::view::View;
+
+/// How many conflicts are shown at once, and how many characters of a value.
+const SHOWN_MAX: usize = 50;
+const VALUE_CHARS_MAX: usize = 2000;
+
+/// The choice of a value that is none of the two.
+const OTHER: &str = "other";
+
+pub(super) async fn show(view: View) -> Response {
+    page(&view, None, &Choice::default()).await
+}
+
+/// What the form of one conflict sends.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Choice {
+    path: String,
+    field: String,
+    /// The stamp of an edit, or [`OTHER`].
+    take: String,
+    value: String,
+}
+
+pub(super) async fn settle(view: View, Form(choice): Form<Choice>) -> Response {
+    let settled = match wanted(&choice) {
+        Ok(request) => view.ask(request).await.map(drop),
+        Err(error) => Err(error),
+    };
+    match settled {
+        Ok(()) => Redirect::to(Tab::Conflicts.path()).into_response(),
+        Err(error) => page(&view, Some(&error), &choice).await,
+    }
+}
+
+/// What a choice asks for. A typed value counts only where none of the edits is chosen.
+fn wanted(choice: &Choice) -> Answer<SettleConflict> {
+    let Choice { path, field, take, value } = choice.clone();
+    let request = SettleConflict { path, field, ..SettleConflict::default() };
+    let refused = |message: String| Err(ApiError::new(ErrorCode::BadRequest, message));
+    match (take.as_str(), value.trim()) {
+        ("", "") => {
+            refused("nothing is chosen: choose one of the values, or type another".to_owned())
+        }
+        ("" | OTHER, _) => match values::typed(&value) {
+            Ok(value) => Ok(SettleConflict { value: Some(value), ..request }),
+            Err(error) => refused(error.to_string()),
+        },
+        (_, "") => Ok(SettleConflict { take: Some(take), ..request }),
+        _ => {
+            refused("an edit is chosen, and another value is typed: choose one of them".to_owned())
+        }
+    }
+}
+
+async fn page(view: &View, error: Option<&ApiError>, choice: &Choice) -> Response {
+    let listed = view.ask(ListConflicts {}).await;
+    let (list, sight) = match listed.and_then(|list| Ok((list, view.sight()?))) {
+        Ok(found) => found,
+        Err(error) => return view.failed(&error),
+    };
+    let conflicts = list.into_iter().map(Due::make).filter(|conflict| sight.shows(conflict));
+    let conflicts: Vec<Conflict> = conflicts.take(SHOWN_MAX).collect();
+    let words = &view.words().settings;
+    let content = html! {
+        @if let Some(error) = error { (wrong(error)) }
+        @if conflicts.is_empty() {
+            section.panel.nil { h2 { (words.no_conflicts) } p { (words.no_conflicts_how) } }
+        } @else {
+            p.lead { (words.conflicts_lead) }
+            div.stack { @for conflict in &conflicts { (contest(view, conflict, choice)) } }
+        }
+    };
+    answering(error, view.tab(Tab::Conflicts, &Markup::default(), &content).await)
+}
+
+fn contest(view: &View, conflict: &Conflict, choice: &Choice) -> Markup {
+    let words = &view.words().settings;
+    let Conflict { path, field, winner, losers } = conflict;
+    let may_not = view.may_not(Verb::modify(Area::Settings).on(Resource::Setting(path)));
+    let id = format!("{path} {field}");
+    let typed = (choice.path == *path && choice.field == *field).then_some(&choice.value);
+    html! {
+        form.panel method="post" action=(Tab::Conflicts.path()) data-key=(id) {
+            header { h2 { span.s.conflict { a href=(page_of(path)) { (path) } " · " (field) } } }
+            div.body {
+                input type="hidden" name="path" value=(path);
+                input type="hidden" name="field" value=(field);
+                div.sides {
+                    (side(view, winner, None, &id))
+                    @for loser in losers { (side(view, &loser.edit, Some(&loser.change), &id)) }
+                }
+                @if may_not.is_none() {
+                    div.neither {
+                        label.check { input type="radio" name="take" value=(OTHER); span { (words.neither) } }
+                        input.mono name="value" value=[typed] aria-label=(words.value) spellcheck="false" autocomplete="off";
+                    }
+                }
+            }
+            div.foot {
+                @match may_not {
+                    Some(why) => (why),
+                    None => { button.btn.primary { (words.settle) } span.why { (words.settle_means) } }
+                }
+            }
+        }
+    }
+}
+
+/// One edit. That which shows comes without the change that it was part of.
+fn side(view: &View, edit: &Edit, change: Option<&WrittenChange>, of: &str) -> Markup {
+    let words = &view.words().settings;
+    let shows = change.is_none();
+    let id = format!("{of} {}", edit.stamp);
+    html! {
+        section.side.shows[shows] {
+            header {
+                input type="radio" id=(id) name="take" value=(edit.stamp);
+                label for=(id) { b { (if shows { words.shows_now } else { words.does_not_show }) } }
+            }
+            div.body {
+                p.value {
+                    @match &edit.value { Some(value) => (cut(&text_of(value), VALUE_CHARS_MAX)), None => (words.taken_away) }
+                }
+                dl.kv {
+                    dt { (words.who) } dd { (edit.actor) }
+                    dt { (words.when) } dd { (view.time(&edit.at)) (view.words().shell.comma) ((words.by_clock_of)(&edit.writer)) }
+                    @if let Some(change) = change.filter(|change| change.set.len() > 1) {
+                        dt { (words.along_with) } dd { code { (in_line(&change.set, VALUE_CHARS_MAX)) } }
+                    }
+                }
+            }
+        }
+    }
+}

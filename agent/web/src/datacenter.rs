@@ -1,0 +1,231 @@
+//! The frame of the pages of a Data Center: the tree at the side, the tabs, and what was done last.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::Operation;
+use peerage_api::access::ListGrants;
+use peerage_api::certs::ListCerts;
+use peerage_api::events::FollowEvents;
+use peerage_api::guests::GetTree;
+use peerage_api::links::ListReach;
+use peerage_api::members::ListMembers;
+use peerage_api::node::RenameDataCenter;
+use peerage_api::settings::ListDocuments;
+use peerage_model::access::{Resource, Verb};
+
+use super::crest::drawing;
+use super::page::coded;
+use super::view::View;
+
+/// Where Join Information is made and listed.
+pub(super) const JOIN_INFORMATION: &str = "/join-information";
+
+/// How many of the latest acts are shown.
+const ACTS_MAX: usize = 6;
+
+/// The kinds of events that somebody caused, in the words of the events.
+const ACTS: [&str; 14] = [
+    "settings",
+    "access",
+    "created",
+    "joined",
+    "left",
+    "removed",
+    "objected",
+    "renamed",
+    "accepted",
+    "unaccepted",
+    "backup",
+    "restored",
+    "guest-power",
+    "maintenance",
+];
+
+/// The pages of a Data Center that stand side by side.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tab {
+    Summary,
+    Nodes,
+    Guests,
+    Settings,
+    Conflicts,
+    Certs,
+    Reachability,
+    Permissions,
+    Events,
+}
+
+impl Tab {
+    const ALL: [Self; 9] = [
+        Self::Summary,
+        Self::Nodes,
+        Self::Guests,
+        Self::Settings,
+        Self::Conflicts,
+        Self::Certs,
+        Self::Reachability,
+        Self::Permissions,
+        Self::Events,
+    ];
+
+    pub(super) fn path(self) -> &'static str {
+        match self {
+            Self::Summary => "/",
+            Self::Nodes => "/nodes",
+            Self::Guests => "/guests",
+            Self::Settings => "/settings",
+            Self::Conflicts => "/conflicts",
+            Self::Certs => "/certs",
+            Self::Reachability => "/reachability",
+            Self::Permissions => "/permissions",
+            Self::Events => "/events",
+        }
+    }
+
+    fn name(self, view: &View) -> &'static str {
+        let words = &view.words().shell;
+        match self {
+            Self::Summary => words.summary,
+            Self::Nodes => words.nodes,
+            Self::Guests => view.words().guests.guests,
+            Self::Settings => words.settings,
+            Self::Conflicts => words.conflicts,
+            Self::Certs => view.words().certs.certs,
+            Self::Reachability => words.reachability,
+            Self::Permissions => words.permissions,
+            Self::Events => words.events,
+        }
+    }
+
+    /// What the page shows.
+    fn verb(self) -> Verb {
+        match self {
+            Self::Summary | Self::Nodes => ListMembers::VERB,
+            Self::Settings | Self::Conflicts => ListDocuments::VERB,
+            Self::Guests => GetTree::VERB,
+            Self::Certs => ListCerts::VERB,
+            Self::Reachability => ListReach::VERB,
+            Self::Permissions => ListGrants::VERB,
+            Self::Events => FollowEvents::VERB,
+        }
+    }
+
+    /// The topic of the guide that explains the page.
+    fn topic(self) -> &'static str {
+        match self {
+            Self::Summary | Self::Nodes => "nodes",
+            Self::Settings | Self::Conflicts => "settings",
+            Self::Guests => "guests",
+            Self::Certs => "certificates",
+            Self::Reachability => "when-something-fails",
+            Self::Permissions => "rights",
+            Self::Events => "monitoring",
+        }
+    }
+}
+
+impl View {
+    /// The pages that show the reader something.
+    pub(super) fn tabs(&self) -> impl Iterator<Item = Tab> {
+        let shows = |tab: &Tab| self.why_not(tab.verb().on(Resource::Anywhere)).is_none();
+        Tab::ALL.into_iter().filter(shows)
+    }
+
+    /// One of the pages that stand side by side, with these facts about the whole below its name.
+    pub(super) async fn tab(&self, tab: Tab, facts: &Markup, content: &Markup) -> Response {
+        let (datacenter, words) = (self.datacenter(), &self.words().shell);
+        let conflicts = self.status().await.map_or(0, |status| status.settings.conflicts);
+        let invites = [Tab::Summary, Tab::Nodes].contains(&tab)
+            && self.why_not(Verb::INVITE.on(Resource::Anywhere)).is_none();
+        let renames = tab == Tab::Summary
+            && self.why_not(RenameDataCenter::VERB.on(Resource::Root)).is_none();
+        let content = html! {
+            header.head {
+                div { h1 { (datacenter) } ul.facts { (facts) } }
+                @if invites || renames {
+                    div.acts {
+                        @if renames { a.btn href="/rename" { (self.words().nodes.rename) } }
+                        @if invites {
+                            a.btn.primary href=(JOIN_INFORMATION) { (drawing("plus", "")) (words.invite) }
+                        }
+                    }
+                }
+            }
+            nav.tabs aria-label=(datacenter) {
+                @for other in self.tabs() {
+                    a href=(other.path()) aria-current=[(other == tab).then_some("page")] {
+                        (other.name(self))
+                        @if other == Tab::Conflicts && conflicts > 0 { span.n.rift { (conflicts) } }
+                    }
+                }
+            }
+            (content)
+        };
+        self.framed(tab.name(self), tab.topic(), None, &content)
+    }
+
+    /// A page with the tree beside it; `current` is the id of the member that it is about.
+    pub(super) fn framed(
+        &self,
+        title: &str,
+        topic: &str,
+        current: Option<&str>,
+        content: &Markup,
+    ) -> Response {
+        let title = format!("{title} · {}", self.datacenter());
+        let body = html! {
+            (self.bar(Some(topic)))
+            (self.tree(current))
+            main #main { (self.banners()) (content) }
+            (self.activity())
+        };
+        self.document(&title, "", &body)
+    }
+
+    /// What people did last, and who holds it.
+    fn activity(&self) -> Markup {
+        let words = &self.words().shell;
+        let caller = self.asking.who.as_ref().ok();
+        let acts = caller.and_then(|caller| {
+            let is_act = |kind: &str| ACTS.contains(&kind);
+            self.agent.latest_events(caller, ACTS_MAX, |event| is_act(event.kind)).ok()
+        });
+        let acts = acts.unwrap_or_default();
+        let (held, all) = self.in_step();
+        let glyph = match (held == all, self.is_taken()) {
+            (true, _) => "pass",
+            (_, true) => "turning",
+            _ => "stale",
+        };
+        html! {
+            details.act {
+                summary {
+                    b { (words.activity) }
+                    @if all > 0 { span.s.(glyph) { ((words.in_step)(held, all)) } }
+                    span.latest.soft lang="en" {
+                        @if let Some(latest) = acts.first() { (coded(&latest.message)) }
+                    }
+                }
+                @if acts.is_empty() {
+                    p.body.soft { (words.no_activity) }
+                } @else {
+                    table lang="en" {
+                        tbody {
+                            @for act in &acts {
+                                tr data-key=(act.id) {
+                                    td { time datetime=(act.at) { (clock(&act.at)) } }
+                                    td { (coded(&act.message)) }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The time of the day of a time as RFC 3339, to the second.
+pub(super) fn clock(rfc3339: &str) -> &str {
+    rfc3339.get(11..19).unwrap_or(rfc3339)
+}

@@ -1,0 +1,434 @@
+//! The page of one document: its fields in a form, what a change would do, and the receipt of the last.
+//!
+//! Only fields that were changed in the form are written, so that an edit of another field by somebody
+//! else, made while the page was open, stays.
+
+use std::collections::BTreeMap;
+
+use axum::extract::{Form, Path, Query};
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::settings::{Fields, SetFields, StampedDocument};
+use peerage_api::text::url_encoded;
+use peerage_api::{ApiError, ErrorCode, Span};
+use peerage_crdt::Field;
+use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::settings::{Section, TYPE, is_secret};
+use peerage_server::api::Answer;
+use peerage_types::sealing::is_sealed;
+
+use super::change::{TRY_SECONDS, Written, after, current, receipt, tried};
+use super::datacenter::Tab;
+use super::page::{answering, panel, wrong};
+use super::section::{self, Offer, text_of_field, typed_in_form};
+use super::settings::{crumbs, page_of};
+use super::value::{HIDDEN, cut};
+use super::view::View;
+
+/// How many rows for further fields a form has.
+const FURTHER_ROWS: usize = 8;
+
+/// From this length on a value has room for several lines, in characters.
+const LONG_CHARS: usize = 60;
+
+/// How many fields and how many bytes of values a form has at most; larger documents are written by
+/// programs. A browser sends each value twice, with up to three bytes for one.
+const ROWS_MAX: usize = 500;
+const VALUES_BYTES_MAX: usize = 256 * 1024;
+
+pub(super) async fn show(
+    view: View,
+    Path(path): Path<String>,
+    Query(written): Query<Written>,
+) -> Response {
+    let document = match current(&view, &path).await {
+        Ok(document) => document,
+        Err(error) => return view.failed(&error),
+    };
+    let rows = document.iter().flat_map(|document| &document.fields);
+    let row = |(field, value): (&String, _)| Row::of(field, &text_of_field(&path, field, value));
+    let rows: Vec<Row> = rows.map(row).collect();
+    let receipt = receipt(&view, &path, &written).await.unwrap_or_default();
+    page(&view, &path, document.as_ref(), &rows, None, &receipt).await
+}
+
+/// One row of the form.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Row {
+    pub(super) field: String,
+    /// The text that stood there when the page was made; `None` for a further field.
+    was: Option<String>,
+    pub(super) value: String,
+}
+
+impl Row {
+    pub(super) fn of(field: &str, text: &str) -> Self {
+        Self { field: field.to_owned(), was: Some(text.to_owned()), value: text.to_owned() }
+    }
+
+    fn is_changed(&self) -> bool {
+        self.before() != self.value
+    }
+
+    pub(super) fn before(&self) -> &str {
+        self.was.as_deref().unwrap_or_default()
+    }
+
+    /// Whether nobody has typed anything in it.
+    fn is_blank(&self) -> bool {
+        self.was.is_none() && self.field.is_empty() && self.value.is_empty()
+    }
+}
+
+/// The rows that a form sends, and its other fields.
+pub(super) fn sent(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<String, String>) {
+    let (mut rows, mut others) = (Vec::<Row>::new(), BTreeMap::new());
+    for (name, text) in fields {
+        let text = text.replace("\r\n", "\n");
+        match (name.as_str(), rows.last_mut()) {
+            ("field", _) => rows.push(Row { field: text.trim().to_owned(), ..Row::default() }),
+            ("was", Some(row)) => row.was = Some(text),
+            ("value", Some(row)) => row.value = text,
+            _ => drop(others.insert(name, text)),
+        }
+    }
+    rows.retain(|row| !row.is_blank());
+    (rows, others)
+}
+
+/// The rows with one for each field that the document may have, in the order in which they are offered.
+pub(super) fn offered(rows: &[Row], offer: &Offer) -> Vec<Row> {
+    let of = |name: &str| rows.iter().find(|row| row.field == name).cloned();
+    let named: Vec<Row> = offer.names().map(|name| of(name).unwrap_or(Row::of(name, ""))).collect();
+    let others = rows.iter().filter(|row| !named.iter().any(|named| named.field == row.field));
+    named.iter().chain(others).cloned().collect()
+}
+
+/// What the changed rows set and take away.
+pub(super) fn wanted(path: &str, rows: &[Row]) -> Answer<(Fields, Vec<String>)> {
+    let refused = |message| Err(ApiError::new(ErrorCode::BadRequest, message));
+    let (mut set, mut unset) = (Fields::new(), Vec::new());
+    for row in rows.iter().filter(|row| row.is_changed()) {
+        if row.field.is_empty() {
+            return refused(format!("the value {:?} has no field: name one", cut(&row.value, 40)));
+        }
+        if let Err(error) = Field::named(&row.field) {
+            return refused(error.to_string());
+        }
+        if row.value.is_empty() {
+            unset.push(row.field.clone());
+            continue;
+        }
+        let value = match typed_in_form(path, &row.field, &row.value) {
+            Ok(value) => value,
+            Err(error) => return refused(format!("{}: {error}", row.field)),
+        };
+        if set.insert(row.field.clone(), value).is_some() {
+            return refused(format!("the field {:?} is given twice", row.field));
+        }
+    }
+    Ok((set, unset))
+}
+
+/// Takes what the form sends: first it shows what would change, then it writes.
+pub(super) async fn save(
+    view: View,
+    Path(path): Path<String>,
+    Form(fields): Form<Vec<(String, String)>>,
+) -> Response {
+    let document = match current(&view, &path).await {
+        Ok(document) => document,
+        Err(error) => return view.failed(&error),
+    };
+    let (rows, others) = sent(fields);
+    let (set, unset) = match wanted(&path, &rows) {
+        Ok(wanted) => wanted,
+        Err(error) => {
+            let none = Markup::default();
+            return page(&view, &path, document.as_ref(), &rows, Some(&error), &none).await;
+        }
+    };
+    if others.contains_key("again") || (set.is_empty() && unset.is_empty()) {
+        let words = &view.words().settings;
+        let said = html! {
+            @if !others.contains_key("again") { p.soft role="status" { (words.unchanged) } }
+        };
+        return page(&view, &path, document.as_ref(), &rows, None, &said).await;
+    }
+    let is_overtaken =
+        |row: &Row| row.is_changed() && now(&path, document.as_ref(), row) != row.before();
+    let is_seen = ["seen", "try"].iter().any(|button| others.contains_key(*button));
+    if !is_seen || rows.iter().any(is_overtaken) {
+        return preview(&view, &path, document.as_ref(), &rows, None).await;
+    }
+    let if_match = document.as_ref().map(|document| document.etag.clone());
+    let try_for = others.contains_key("try").then(|| Span::seconds(TRY_SECONDS));
+    let request =
+        SetFields { path: path.clone(), set, unset, if_match, try_for, ..SetFields::default() };
+    match view.ask(request).await {
+        Ok(written) => after(&path, &written),
+        // Somebody was faster by a moment.
+        Err(error) if error.code == ErrorCode::Changed => {
+            let document = current(&view, &path).await.ok().flatten();
+            preview(&view, &path, document.as_ref(), &rows, None).await
+        }
+        Err(error) => preview(&view, &path, document.as_ref(), &rows, Some(&error)).await,
+    }
+}
+
+async fn page(
+    view: &View,
+    path: &str,
+    document: Option<&StampedDocument>,
+    rows: &[Row],
+    error: Option<&ApiError>,
+    receipt: &Markup,
+) -> Response {
+    let words = &view.words().settings;
+    let may_not = view.may_not(Verb::modify(Area::Settings).on(Resource::Setting(path)));
+    let contested = view.contested(path).await;
+    let can_reveal = document.is_some_and(|document| document.fields.values().any(is_sealed))
+        && view.why_not(Verb::audit(Area::Secrets).on(Resource::Setting(path))).is_none();
+    let facts = html! {
+        @match document {
+            Some(document) => {
+                @let latest = document.meta.iter().flat_map(|meta| meta.values());
+                @if let Some(latest) = latest.max_by(|a, b| a.stamp.cmp(&b.stamp)) {
+                    li { (words.changed) " " ((words.by_on)(&latest.actor, &latest.writer)) }
+                }
+            }
+            None => { li { (words.is_new) } }
+        }
+    };
+    let content = html! {
+        (crumbs(view, path))
+        header.head {
+            div { h1 { (path) } ul.facts { (facts) } }
+            div.acts {
+                @if document.is_some() {
+                    a.btn href={ "/effects/" (url_encoded(path, true)) } { (words.effects) }
+                }
+                @if can_reveal {
+                    form method="post" action={ "/reveal/" (url_encoded(path, true)) } { button.btn { (words.reveal) } }
+                }
+                a.btn href={ "/history/" (url_encoded(path, true)) } { (words.history) }
+                @if document.is_some() && may_not.is_none() {
+                    a.btn.danger href={ "/remove-document/" (url_encoded(path, true)) } { (words.remove) }
+                }
+            }
+        }
+        div.stack {
+            (receipt)
+            @if let Some(error) = error { (wrong(error)) }
+            (section::unfit(view, document))
+            (tried(view, document))
+            @if !contested.is_empty() {
+                div.notice.warned {
+                    i.g.conflict aria-hidden="true" {}
+                    div {
+                        p { ((words.contested)(&contested.join(", "))) }
+                        p { a href=(Tab::Conflicts.path()) { (view.words().shell.conflicts) } }
+                    }
+                }
+            }
+            @match may_not {
+                Some(why) => (reading(view, rows, &why)),
+                None if is_large(rows) => {
+                    (reading(view, rows, &html! { p.soft { (words.too_large) } }))
+                }
+                None => (form(view, path, document, rows, &contested)),
+            }
+        }
+    };
+    answering(error, view.framed(path, "settings", None, &content))
+}
+
+/// Whether a document is too large for a form.
+fn is_large(rows: &[Row]) -> bool {
+    let known = || rows.iter().filter_map(|row| row.was.as_ref());
+    known().count() > ROWS_MAX || known().map(String::len).sum::<usize>() > VALUES_BYTES_MAX
+}
+
+/// The fields, for whoever may not change them.
+fn reading(view: &View, rows: &[Row], why: &Markup) -> Markup {
+    let words = &view.words().settings;
+    panel(
+        words.fields,
+        &html! {
+            dl.kv { @for row in rows { dt { code { (row.field) } } dd { code.break data-mark { (row.value) } } } }
+            (why)
+        },
+    )
+}
+
+fn form(
+    view: &View,
+    path: &str,
+    document: Option<&StampedDocument>,
+    rows: &[Row],
+    contested: &[String],
+) -> Markup {
+    let words = &view.words().settings;
+    let secret = |field: &str| {
+        let stored = document.and_then(|document| document.fields.get(field));
+        match stored.is_some_and(is_sealed) {
+            true => Some(words.secret_set),
+            false => is_secret(path, field).then_some(words.secret_new),
+        }
+    };
+    let type_of = rows.iter().find(|row| row.field == TYPE).map(|row| row.value.as_str());
+    let offer = Offer::of(path, type_of);
+    let rows = match &offer {
+        Some(offer) => offered(rows, offer),
+        None => rows.to_vec(),
+    };
+    let further = rows.iter().filter(|row| row.was.is_none());
+    let blank = Row::default();
+    let blanks = if offer.is_some() { 0 } else { FURTHER_ROWS };
+    let further = further.chain(std::iter::repeat_n(&blank, blanks));
+    html! {
+        form.panel method="post" action=(page_of(path)) {
+            header { h2 { (words.fields) } }
+            div.body.fields {
+                @for row in &rows {
+                    @if let Some(was) = &row.was {
+                        (known(view, row, was, contested.contains(&row.field), offer.as_ref(), secret(&row.field)))
+                    }
+                }
+                @for (index, row) in further.enumerate() {
+                    div.join-in.further data-key={ "further-" (index) } {
+                        input.mono name="field" value=(row.field) aria-label=(words.field)
+                            placeholder=(words.another) spellcheck="false" autocomplete="off";
+                        input.mono name="value" value=(row.value) aria-label=(words.value)
+                            placeholder=(words.value) spellcheck="false" autocomplete="off";
+                    }
+                }
+                @match &offer {
+                    None => { p.help { (words.value_help) } }
+                    Some(offer) if offer.lacks_type => { p.help { (words.choose_type) } }
+                    Some(_) => {}
+                }
+            }
+            div.foot {
+                @let lacks_type = offer.is_some_and(|offer| offer.lacks_type);
+                @if lacks_type { button.btn.primary name="again" value="true" { (words.next) } }
+                // An old document may have no type.
+                @if !lacks_type || document.is_some() { button.btn.primary { (words.preview) } }
+            }
+        }
+    }
+}
+
+/// The row of a field that the document has. While somebody types in it, it stays as it is.
+pub(super) fn known(
+    view: &View,
+    row: &Row,
+    was: &str,
+    is_contested: bool,
+    offer: Option<&Offer>,
+    secret: Option<&str>,
+) -> Markup {
+    let words = &view.words().settings;
+    let id = format!("field-{}", row.field);
+    let choices = offer.and_then(|offer| offer.choices(view, &id, &row.field, &row.value));
+    let has_lines = offer.is_some_and(|offer| offer.has_lines(&row.field));
+    let example =
+        offer.map(|offer| offer.example(&row.field)).filter(|example| !example.is_empty());
+    html! {
+        div.field data-key=(id) data-whole {
+            label for=(id) {
+                code { (row.field) }
+                @if offer.is_some_and(|offer| offer.requires(&row.field)) { " " span.soft { (words.required) } }
+                @if is_contested { " " span.s.conflict { (words.in_conflict) } }
+            }
+            input type="hidden" name="field" value=(row.field);
+            input type="hidden" name="was" value=(was);
+            @if let Some(secret) = secret {
+                // A browser leaves the first line break out.
+                textarea.hidden-text id=(id) name="value" rows="2" placeholder=(secret) spellcheck="false"
+                    autocomplete="off" { "\n" (row.value) }
+            } @else if let Some(choices) = choices {
+                (choices)
+            } @else if has_lines || row.value.contains('\n') || row.value.chars().count() > LONG_CHARS {
+                // A browser leaves the first line break out.
+                textarea id=(id) name="value" rows="4" spellcheck="false" { "\n" (row.value) }
+            } @else {
+                input.mono id=(id) name="value" value=(row.value) placeholder=[example]
+                    spellcheck="false" autocomplete="off";
+            }
+            @if let Some(offer) = offer { (offer.help(view, &row.field)) }
+            p.meanwhile role="status" { span.s.warn { (words.meanwhile) } }
+        }
+    }
+}
+
+/// The text of a field as the document has it; empty where it has none.
+fn now(path: &str, document: Option<&StampedDocument>, row: &Row) -> String {
+    let value = document.and_then(|document| document.fields.get(&row.field));
+    value.map(|value| text_of_field(path, &row.field, value)).unwrap_or_default()
+}
+
+/// Whether a wrong document at this path can cut hosts off, so that a trial is offered first.
+fn cuts_off(path: &str) -> bool {
+    Section::of(path).is_some_and(|section| section.name.starts_with("network"))
+}
+
+/// What a write would change, before it is made.
+async fn preview(
+    view: &View,
+    path: &str,
+    document: Option<&StampedDocument>,
+    rows: &[Row],
+    error: Option<&ApiError>,
+) -> Response {
+    let words = &view.words().settings;
+    let changed: Vec<&Row> = rows.iter().filter(|row| row.is_changed()).collect();
+    let contested = view.contested(path).await;
+    let now = |row: &Row| now(path, document, row);
+    let content = html! {
+        (crumbs(view, path))
+        header.head { h1 { (path) } }
+        div.stack {
+            @if let Some(error) = error { (wrong(error)) }
+            form.panel method="post" action=(page_of(path)) {
+                header { h2 { (words.would_change) } }
+                div.body {
+                    dl.diff {
+                        @for row in &changed {
+                            dt { (row.field) }
+                            dd {
+                                @if !now(row).is_empty() { del { (now(row)) } }
+                                @let is_secret = is_secret(path, &row.field)
+                                    || document.and_then(|d| d.fields.get(&row.field)).is_some_and(is_sealed);
+                                @if is_secret { ins { (HIDDEN) } }
+                                @else if !row.value.is_empty() { ins { (row.value) } }
+                                @if now(row) != row.before() { span.s.warn { (words.meanwhile) } }
+                                @if contested.contains(&row.field) { span.s.conflict { (words.settles) } }
+                            }
+                        }
+                    }
+                    // All rows go on, so that one can come back to them. What is shown here has been seen.
+                    @for row in rows {
+                        @let now = now(row);
+                        @let value = if row.is_changed() { &row.value } else { &now };
+                        input type="hidden" name="field" value=(row.field);
+                        @if row.was.is_some() || !now.is_empty() { input type="hidden" name="was" value=(now); }
+                        input type="hidden" name="value" value=(value);
+                    }
+                }
+                div.foot {
+                    @let save = (words.save)(view.current().count());
+                    @if cuts_off(path) {
+                        button.btn.primary name="try" value="true" { (words.try_out) }
+                        button.btn name="seen" value="true" { (save) }
+                    } @else {
+                        button.btn.primary name="seen" value="true" { (save) }
+                        button.btn name="try" value="true" { (words.try_out) }
+                    }
+                    button.btn name="again" value="true" { (words.go_back) }
+                }
+            }
+        }
+    };
+    answering(error, view.framed(path, "settings", None, &content))
+}

@@ -1,0 +1,60 @@
+//! What the page of a node shows of its guests, its engines, its tags and its maintenance.
+
+use maud::{Markup, html};
+use peerage_api::guests::{GetTree, Health, Phase};
+use peerage_api::members::Member;
+use peerage_model::access::{Area, Resource, Verb};
+
+use super::parts::{list_of, table, troubles};
+use super::tags;
+use crate::view::View;
+
+/// How many guests the page of a node shows.
+const SHOWN_MAX: usize = 20;
+
+/// The panels of a member.
+pub(crate) async fn of_node(view: &View, member: &Member) -> Markup {
+    if member.state.is_gone() {
+        return Markup::default();
+    }
+    let (words, filter) = (&view.words().guests, format!("node:{}", member.name));
+    let tree = view.listed(GetTree { target: format!("node:{}", member.id), bare: false }).await;
+    html! {
+        @if let Some(branch) = tree.first().filter(|branch| !branch.known || !branch.engines.is_empty()) {
+            section.panel #guests {
+                header {
+                    h2 { (words.guests) }
+                    span.age {
+                        @for engine in &branch.engines {
+                            span.s.(if engine.health == Health::Ok { "pass" } else { "stale" }) lang="en" title=[&engine.message] {
+                                (engine.engine) @if engine.health != Health::Ok { ": " (engine.health.word()) }
+                            }
+                            " "
+                        }
+                    }
+                    a href=(list_of(&filter)) { ((words.count)(branch.guests.len())) }
+                }
+                @let troubles = troubles(view, &tree);
+                @if !troubles.0.is_empty() { div.body { (troubles) } }
+                @if !branch.guests.is_empty() { (table(view, branch.guests.iter().take(SHOWN_MAX), false)) }
+                @if branch.guests.len() > SHOWN_MAX {
+                    div.foot { a href=(list_of(&filter)) { ((words.more)(branch.guests.len() - SHOWN_MAX)) } }
+                }
+            }
+        }
+        (tags::form(view, &format!("/nodes/{}", member.id), Resource::Node(&member.id), &member.tags))
+    }
+}
+
+/// The buttons that lead into a maintenance, and out of it.
+pub(crate) fn to_maintenance(view: &View, member: &Member) -> Markup {
+    let (words, phase) = (&view.words().guests, member.maintenance.as_ref().map(|it| it.phase));
+    html! {
+        @if !member.state.is_gone() && view.why_not(Verb::modify(Area::Node).on(Resource::Node(&member.id))).is_none() {
+            @if matches!(phase, None | Some(Phase::Marked | Phase::Incomplete)) {
+                a.btn #drain href={ "/nodes/" (member.id) "/drain" } { (words.drain) }
+            }
+            @if phase.is_some() { a.btn.primary #resume href={ "/nodes/" (member.id) "/resume" } { (words.end) } }
+        }
+    }
+}

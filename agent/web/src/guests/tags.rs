@@ -1,0 +1,74 @@
+//! The form for the tags of a node or a guest.
+
+use axum::extract::{Form, Path};
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::guests::{Engine, TagGuest, TagNode};
+use peerage_api::text::url_encoded;
+use peerage_model::access::{Area, Resource, Verb};
+use serde::Deserialize;
+
+use crate::page::{field, panel};
+use crate::view::View;
+
+/// What the form says. Only the difference is asked for, so a tag that somebody else gave meanwhile stays.
+#[derive(Deserialize)]
+pub(super) struct Typed {
+    tags: String,
+    was: String,
+}
+
+impl Typed {
+    /// The tags to give, and those to take away.
+    fn difference(&self) -> (Vec<String>, Vec<String>) {
+        let list = |text: &str| {
+            text.replace(',', " ").split_whitespace().map(str::to_owned).collect::<Vec<_>>()
+        };
+        let (now, was) = (list(&self.tags), list(&self.was));
+        let only = |these: &[String], not: &[String]| {
+            these.iter().filter(|it| !not.contains(it)).cloned().collect()
+        };
+        (only(&now, &was), only(&was, &now))
+    }
+}
+
+/// The form, below the page at `path`; the tags alone for a reader who may not change them.
+pub(super) fn form(view: &View, path: &str, of: Resource<'_>, tags: &[String]) -> Markup {
+    let (words, text) = (&view.words().guests, tags.join(" "));
+    if view.why_not(Verb::modify(Area::Node).on(of)).is_some() {
+        return html! { @if !tags.is_empty() { (panel(words.tags, &html! { p { @for tag in tags { span.tag { (tag) } " " } } })) } };
+    }
+    html! {
+        form.panel #tagging method="post" action={ (path) "/tags" } {
+            div.body data-whole {
+                input type="hidden" name="was" value=(text);
+                (field("tags", words.tags, words.tags_help, &html! { input #tags name="tags" value=(text) spellcheck="false"; }))
+            }
+            div.foot { button.btn { (words.save_tags) } }
+        }
+    }
+}
+
+pub(super) async fn of_node(
+    view: View,
+    Path(node): Path<String>,
+    Form(typed): Form<Typed>,
+) -> Response {
+    let ((add, remove), back) =
+        (typed.difference(), format!("/nodes/{}", url_encoded(&node, false)));
+    view.ask(TagNode { node, add, remove })
+        .await
+        .map_or_else(|error| view.failed(&error), |_| Redirect::to(&back).into_response())
+}
+
+pub(super) async fn of_guest(
+    view: View,
+    Path((node, engine, key)): Path<(String, Engine, String)>,
+    Form(typed): Form<Typed>,
+) -> Response {
+    let back =
+        format!("/guests/{}/{engine}/{}", url_encoded(&node, false), url_encoded(&key, false));
+    let (add, remove) = typed.difference();
+    let tagged = view.ask(TagGuest { node, engine, key, add, remove }).await;
+    tagged.map_or_else(|error| view.failed(&error), |_| Redirect::to(&back).into_response())
+}

@@ -1,0 +1,66 @@
+//! The guide as pages. Everybody may read it, since it says nothing of this node.
+
+use axum::extract::Path;
+use axum::response::Response;
+use maud::{Markup, PreEscaped, html};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_guide::{TOPICS, Topic};
+use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag};
+
+use super::page::{Width, coded};
+use super::view::View;
+
+/// All topics.
+pub(super) async fn contents(view: View) -> Response {
+    let title = view.words().shell.guide;
+    let content = html! {
+        header.head { h1 { (title) } }
+        div.stack {
+            section.panel lang="en" {
+                dl.body.topics {
+                    @for topic in TOPICS {
+                        dt { a href={ "/guide/" (topic.name) } { (topic.title()) } }
+                        dd { (coded(topic.about())) }
+                    }
+                }
+            }
+        }
+    };
+    view.page(title, Width::Wide, &content)
+}
+
+/// One topic.
+pub(super) async fn topic(view: View, Path(name): Path<String>) -> Response {
+    let Some(topic) = Topic::named(&name) else {
+        let message = format!("the guide has no topic {name:?}");
+        let error = ApiError::new(ErrorCode::NotFound, message);
+        return view.failed(&error.hint("/guide lists what there is"));
+    };
+    let content = html! {
+        div.guide {
+            nav.sub aria-label=(view.words().shell.guide) {
+                @for other in TOPICS {
+                    a href={ "/guide/" (other.name) }
+                        aria-current=[(*other == topic).then_some("page")] { (other.title()) }
+                }
+            }
+            article lang="en" { (rendered(topic.text)) }
+        }
+    };
+    view.page(topic.title(), Width::Wide, &content)
+}
+
+/// The text as HTML. It is our own, so it needs no cleaning; what is HTML in it is left out all the same.
+fn rendered(text: &str) -> Markup {
+    let events = Parser::new_ext(text, Options::ENABLE_TABLES).filter_map(|event| match event {
+        Event::Html(_) | Event::InlineHtml(_) => None,
+        // How a block is fenced tells tests whether to run it, and readers nothing.
+        Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(_))) => {
+            Some(Event::Start(Tag::CodeBlock(CodeBlockKind::Indented)))
+        }
+        other => Some(other),
+    });
+    let mut html = String::new();
+    pulldown_cmark::html::push_html(&mut html, events);
+    PreEscaped(html)
+}

@@ -1,0 +1,180 @@
+//! The history of a document: what each change wrote, and what going back to it would change.
+
+use axum::extract::{Path, Query};
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::settings::{Fields, GetDocument, GetHistory, HistoryEntry};
+use peerage_api::text::url_encoded;
+use peerage_model::access::{Area, Resource, Verb};
+use peerage_server::api::Due;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::page::{panel, wrong};
+use super::settings::{crumbs, page_of};
+use super::value::text_of;
+use super::view::View;
+
+/// How many changes are listed, the newest first.
+const SHOWN_MAX: usize = 500;
+
+/// What the URL says.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Wanted {
+    /// The stamp of the change that is looked at; `None` for the latest.
+    at: Option<String>,
+}
+
+pub(super) async fn show(
+    view: View,
+    Path(path): Path<String>,
+    Query(wanted): Query<Wanted>,
+) -> Response {
+    let made = match view.ask(GetHistory { path: path.clone() }).await {
+        Ok(entries) => entries.into_iter().map(Due::make),
+        Err(error) => return view.failed(&error),
+    };
+    let words = &view.words().settings;
+    // Of all changes but the chosen one the values are let go at once, since they may be large.
+    let (mut entries, mut chosen) = (Vec::new(), None);
+    for mut entry in made.take(SHOWN_MAX) {
+        if wanted.at.as_ref().is_none_or(|at| *at == entry.stamp) && chosen.is_none() {
+            chosen = Some(entry.clone());
+        }
+        entry.set.values_mut().for_each(|value| *value = Value::Null);
+        entries.push(entry);
+    }
+    let chosen = chosen.as_ref();
+    let is_chosen = |entry: &HistoryEntry| chosen.is_some_and(|chosen| chosen.stamp == entry.stamp);
+    let title = (words.history_of)(&path);
+    let content = html! {
+        (crumbs(&view, &path))
+        header.head {
+            div { h1 { (title) } }
+            div.acts { a.btn href=(page_of(&path)) { (words.to_form) } }
+        }
+        div.grid {
+            section.panel.w5 {
+                header { h2 { (words.history) } span.soft { (words.newest_first) } }
+                ol.line-up {
+                    @for (index, entry) in entries.iter().enumerate() {
+                        (line(&view, &path, &entries[..index], entry, is_chosen(entry)))
+                    }
+                }
+            }
+            @if let Some(entry) = chosen {
+                div.w7.stack { (wrote(&view, entry)) (going_back(&view, &path, entry).await) }
+            }
+        }
+    };
+    view.framed(&title, "settings", None, &content)
+}
+
+/// One change, with those that are newer than it.
+fn line(
+    view: &View,
+    path: &str,
+    newer: &[HistoryEntry],
+    entry: &HistoryEntry,
+    is_chosen: bool,
+) -> Markup {
+    let words = &view.words().settings;
+    let is_written_since = |field: &&String| {
+        newer.iter().any(|later| later.set.contains_key(*field) || later.unset.contains(field))
+    };
+    let shows: Vec<&str> =
+        entry.set.keys().filter(|field| !is_written_since(field)).map(String::as_str).collect();
+    let tag = match shows.len() {
+        0 => None,
+        _ if !entry.current => None,
+        all if all == entry.set.len() => Some(words.shows_now.to_owned()),
+        _ => Some((words.still_shows)(&shows.join(", "))),
+    };
+    let way =
+        format!("/history/{}?at={}", url_encoded(path, true), url_encoded(&entry.stamp, false));
+    let fields: Vec<&str> = entry.set.keys().chain(&entry.unset).map(String::as_str).collect();
+    html! {
+        li.cur[is_chosen] data-key=(entry.stamp) aria-current=[is_chosen.then_some("true")] {
+            a href=(way) { @if entry.removed { (words.removed) } @else { (fields.join(", ")) } }
+            @if let Some(tag) = tag { " " span.tag { (tag) } }
+            br;
+            span.soft.small { (view.time(&entry.at)) (view.words().shell.comma) ((words.by_on)(&entry.actor, &entry.writer)) }
+        }
+    }
+}
+
+fn wrote(view: &View, entry: &HistoryEntry) -> Markup {
+    let words = &view.words().settings;
+    panel(
+        words.wrote,
+        &html! {
+            dl.kv {
+                dt { (words.when) } dd { (view.time(&entry.at)) (view.words().shell.comma) ((words.by_clock_of)(&entry.writer)) }
+                dt { (words.who) } dd { (entry.actor) }
+            }
+            dl.diff {
+                @for (field, value) in &entry.set { dt { (field) } dd { ins { (text_of(value)) } } }
+                @for field in &entry.unset { dt { (field) } dd { del { (words.unset) } } }
+            }
+            @if entry.removed { p { (words.removed) } }
+            @if !entry.left_out.is_empty() {
+                p.soft { ((words.left_out)(&entry.left_out.join(", "))) }
+            }
+        },
+    )
+}
+
+/// What would change if the document were made as it was right after a change.
+async fn going_back(view: &View, path: &str, entry: &HistoryEntry) -> Markup {
+    let words = &view.words().settings;
+    let read = async |at: Option<String>| {
+        let request = GetDocument { path: path.to_owned(), at, ..GetDocument::default() };
+        view.ask(request).await.map(|document| document.make().fields)
+    };
+    let then = match read(Some(entry.stamp.clone())).await {
+        Ok(then) => then,
+        Err(error) => return wrong(&error),
+    };
+    let now = read(None).await.unwrap_or_default();
+    if now == then {
+        return Markup::default();
+    }
+    html! {
+        section.panel {
+            header { h2 { (words.as_then) } }
+            div.body {
+                (difference(&now, &then))
+                @match view.may_not(Verb::modify(Area::Settings).on(Resource::Setting(path))) {
+                    Some(why) => (why),
+                    None => p.small.soft { (words.revert_means) },
+                }
+            }
+            @if view.why_not(Verb::modify(Area::Settings).on(Resource::Setting(path))).is_none() {
+                form.foot method="post" action={ "/revert/" (url_encoded(path, true)) } {
+                    input type="hidden" name="stamp" value=(entry.stamp);
+                    button.btn.primary { (words.revert) }
+                }
+            }
+        }
+    }
+}
+
+/// The fields that differ: how they are, and how they become.
+fn difference(now: &Fields, then: &Fields) -> Markup {
+    let mut names: Vec<&String> = now.keys().chain(then.keys()).collect();
+    names.sort();
+    names.dedup();
+    names.retain(|name| now.get(*name) != then.get(*name));
+    html! {
+        dl.diff {
+            @for name in names {
+                dt { (name) }
+                dd {
+                    @if let Some(value) = now.get(name) { del { (text_of(value)) } }
+                    @if let Some(value) = then.get(name) { ins { (text_of(value)) } }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The page on which this host takes a new identity, so that it can join again after it was removed.
+
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::html;
+use peerage_api::ApiError;
+use peerage_api::node::{IdentityReset, ResetIdentity};
+use peerage_model::access::{Area, Resource, Verb};
+
+use super::page::{Width, answering, wrong};
+use super::view::View;
+
+/// Where the page is.
+pub(super) const PATH: &str = "/new-identity";
+
+/// The form, with what it means.
+pub(super) async fn ask(view: View) -> Response {
+    match view.agent.names().1 {
+        // A member has to leave first.
+        Some(_) => Redirect::to("/").into_response(),
+        None => asking(&view, None),
+    }
+}
+
+pub(super) async fn take(view: View) -> Response {
+    match view.ask(ResetIdentity { identity: true }).await {
+        Ok(reset) => taken(&view, &reset),
+        Err(error) => asking(&view, Some(&error)),
+    }
+}
+
+fn asking(view: &View, error: Option<&ApiError>) -> Response {
+    let words = &view.words().start;
+    let content = html! {
+        div.stack {
+            @if let Some(error) = error { (wrong(error)) }
+            @match view.may_not(Verb::modify(Area::Node).on(Resource::ThisNode)) {
+                Some(why) => (why),
+                None => {
+                    form.panel method="post" action=(PATH) {
+                        header { h1 { (words.take_identity) } }
+                        div.body {
+                            p { (words.identity_means) }
+                            p { (words.identity_restarts) }
+                        }
+                        div.foot {
+                            button.btn.danger.primary { (words.take_identity) }
+                            a.btn href="/" { (view.words().shell.cancel) }
+                        }
+                    }
+                }
+            }
+        }
+    };
+    answering(error, view.page(words.take_identity, Width::Narrow, &content))
+}
+
+/// The last page of the old identity: the agent starts anew right after it.
+fn taken(view: &View, reset: &IdentityReset) -> Response {
+    let words = &view.words().start;
+    let content = html! {
+        div.stack {
+            header.head { h1 { (words.identity_taken) } }
+            section.panel {
+                div.body {
+                    p { (words.sign_in_anew) }
+                    div.cmd { code #command { "peerage ui" } (view.copying("command")) }
+                    dl.kv {
+                        @if let Some(backup) = &reset.backup {
+                            dt { (words.former_data) } dd { code { (backup) } }
+                        }
+                        @if let Some(old_key) = &reset.old_key {
+                            dt { (words.former_key) } dd { code { (old_key) } }
+                        }
+                    }
+                }
+            }
+        }
+    };
+    view.page(words.identity_taken, Width::Narrow, &content)
+}

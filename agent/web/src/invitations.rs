@@ -1,0 +1,240 @@
+//! The page of Join Information: it makes it, and lists and revokes what is open.
+
+use axum::extract::Form;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::invites::{CreateInvite, CreatedInvite, Invite, ListInvites, RevokeInvite};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_model::access::{Resource, Verb};
+use serde::Deserialize;
+
+use super::crest::named;
+use super::datacenter::{JOIN_INFORMATION as PATH, Tab};
+use super::page::{answering, check, coded, field, panel, sentence, short, wrong};
+use super::qr::code_of;
+use super::view::View;
+
+/// How many of the members that joined last are shown.
+const JOINED_MAX: usize = 5;
+
+pub(super) async fn show(view: View) -> Response {
+    page(&view, &Wish::default(), None, None).await
+}
+
+/// What the form sends. An empty field is one that says nothing.
+#[derive(Deserialize)]
+#[serde(default)]
+pub(super) struct Wish {
+    ttl: String,
+    uses: String,
+    names: String,
+    strict: Option<bool>,
+    apart: Option<bool>,
+}
+
+impl Default for Wish {
+    fn default() -> Self {
+        let (ttl, uses) = ("24h".to_owned(), "1".to_owned());
+        Self { ttl, uses, names: String::new(), strict: None, apart: None }
+    }
+}
+
+impl Wish {
+    fn read(&self) -> Result<CreateInvite, ApiError> {
+        let wrong = |error: String| ApiError::new(ErrorCode::BadRequest, error);
+        let given = |text: &str| Some(text.trim().to_owned()).filter(|text| !text.is_empty());
+        let ttl = given(&self.ttl).map(|ttl| ttl.parse().map_err(|e| wrong(format!("{e}"))));
+        let uses = given(&self.uses).map(|uses| uses.parse().map_err(|e| wrong(format!("{e}"))));
+        Ok(CreateInvite {
+            ttl: ttl.transpose()?,
+            uses: uses.transpose()?.unwrap_or_default(),
+            node_name: given(&self.names),
+            strict: self.strict == Some(true),
+            no_secret: self.apart == Some(true),
+        })
+    }
+}
+
+pub(super) async fn make(view: View, Form(wish): Form<Wish>) -> Response {
+    let made = match wish.read() {
+        Ok(request) => view.ask(request).await,
+        Err(error) => Err(error),
+    };
+    match made {
+        Ok(made) => page(&view, &wish, Some(&made), None).await,
+        Err(error) => page(&view, &wish, None, Some(&error)).await,
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct Revoked {
+    id: String,
+}
+
+pub(super) async fn revoke(view: View, Form(revoked): Form<Revoked>) -> Response {
+    match view.ask(RevokeInvite { id: revoked.id }).await {
+        Ok(_) => Redirect::to(PATH).into_response(),
+        Err(error) => page(&view, &Wish::default(), None, Some(&error)).await,
+    }
+}
+
+async fn page(
+    view: &View,
+    wish: &Wish,
+    made: Option<&CreatedInvite>,
+    error: Option<&ApiError>,
+) -> Response {
+    let invites = match view.ask(ListInvites {}).await {
+        Ok(invites) => invites.all(),
+        Err(error) => return view.failed(&error),
+    };
+    let words = &view.words().invitations;
+    let content = html! {
+        header.head { div { h1 { (words.title) } p.lead { (words.lead) } } }
+        div.stack {
+            @if let Some(error) = error { (wrong(error)) }
+            @if let Some(made) = made { (panel(words.paste, &told(view, made))) }
+            @match view.may_not(Verb::INVITE.on(Resource::Root)) {
+                Some(why) => (why),
+                None => (panel(words.new, &form(view, wish, made.is_some()))),
+            }
+            (list(view, &invites))
+            @if made.is_none() { (joined(view)) }
+        }
+    };
+    answering(error, view.framed(words.title, "joining", None, &content))
+}
+
+/// Join Information that was just made. It is shown once.
+fn told(view: &View, made: &CreatedInvite) -> Markup {
+    let words = &view.words().invitations;
+    html! {
+        div.with-qr {
+            div.stack {
+                output.token #string { (made.token) }
+                div.acts.first { (view.copying("string")) }
+                p { (words.command) }
+                div.cmd { code #command { (made.command) } (view.copying("command")) }
+                @if let Some(password) = &made.password {
+                    p { (words.password) }
+                    div.cmd { code #secret { (password) } (view.copying("secret")) }
+                }
+            }
+            (code_of(&made.token))
+        }
+        @for warning in &made.warnings {
+            div.notice.warned { i.g.warn aria-hidden="true" {} div lang="en" { p { (coded(&sentence(warning))) } } }
+        }
+        // This page is the answer to a form and is not asked for again. What changes is shown by the list.
+        div.acts {
+            a.btn href=(PATH) target="_blank" { (words.see_joined) }
+            span.why { (words.new_tab) }
+        }
+        div.notice {
+            i.g.info aria-hidden="true" {}
+            div { p { (if made.password.is_some() { words.whoever_knows } else { words.whoever }) " " (view.time(&made.expires)) (view.words().shell.stop) } }
+        }
+    }
+}
+
+fn form(view: &View, wish: &Wish, is_made: bool) -> Markup {
+    let words = &view.words().invitations;
+    let ttl = html! {
+        select #ttl name="ttl" {
+            @for (value, text) in [("24h", words.day), ("1h", words.hour), ("7d", words.week)] {
+                option value=(value) selected[wish.ttl == value] { (text) }
+            }
+        }
+    };
+    let uses = html! { input #uses name="uses" value=(wish.uses) autocomplete="off"; };
+    let names = html! {
+        input.mono #names name="names" value=(wish.names) autocomplete="off" spellcheck="false";
+    };
+    html! {
+        form method="post" action=(PATH) {
+            div.fields.two {
+                (field("ttl", words.valid_for, "", &ttl))
+                (field("uses", words.uses, words.uses_help, &uses))
+                (field("names", words.names, words.names_help, &names))
+                div.field {
+                    (check("strict", words.strict, words.strict_help, wish.strict == Some(true)))
+                    (check("apart", words.apart, words.apart_help, wish.apart == Some(true)))
+                }
+                div.acts { button.btn.(if is_made { "" } else { "primary" }) { (words.make) } }
+            }
+        }
+    }
+}
+
+fn list(view: &View, invites: &[Invite]) -> Markup {
+    let words = &view.words().invitations;
+    let revokes = view.why_not(Verb::INVITE.on(Resource::Root)).is_none();
+    let open: Vec<&Invite> = invites.iter().filter(|invite| invite.state == "open").collect();
+    html! {
+        section.panel {
+            header { h2 { (words.open) } }
+            @if open.is_empty() {
+                div.body { p.soft { (words.none_open) } }
+            } @else {
+                table.cards.rows {
+                    thead {
+                        tr {
+                            th { (words.id) } th { (words.made_by) } th { (words.names) }
+                            th { (words.used) } th { (words.ends) } th { span.vh { (words.revoke) } }
+                        }
+                    }
+                    tbody {
+                        @for invite in open {
+                            tr {
+                                td.lead-c { code { (short(&invite.id)) } }
+                                td data-th=(words.made_by) { (invite.issuer) }
+                                td data-th=(words.names) {
+                                    (invite.node_name.as_deref().unwrap_or(words.any))
+                                }
+                                td data-th=(words.used) { ((words.of)(invite.used, invite.uses)) }
+                                td data-th=(words.ends) {
+                                    (view.time(invite.expires.as_deref().unwrap_or_default()))
+                                }
+                                td.num {
+                                    @if revokes {
+                                        form method="post" action={ (PATH) "/revoke" } {
+                                            input type="hidden" name="id" value=(invite.id);
+                                            button.btn.danger.s-btn { (words.revoke) }
+                                        }
+                                    }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The members that came last, for those who wait for a new host.
+fn joined(view: &View) -> Markup {
+    let words = &view.words().invitations;
+    let mut members: Vec<_> = view.current().collect();
+    // The times are of RFC 3339 in UTC, so their texts have the order of the times.
+    members.sort_by(|a, b| b.joined.cmp(&a.joined));
+    html! {
+        section.panel {
+            header { h2 { (words.joined) } a href=(Tab::Nodes.path()) { (view.words().shell.nodes) } }
+            table.cards.rows {
+                thead { tr { th { (words.node) } th { (words.state) } th { (words.since) } } }
+                tbody {
+                    @for member in members.into_iter().take(JOINED_MAX) {
+                        tr data-key=(member.id) {
+                            td.lead-c { a href={ "/nodes/" (member.name) } { (named(&member.id, &member.name)) } }
+                            td data-th=(words.state) { (view.state(&member.state)) }
+                            td data-th=(words.since) {
+                                (view.time(member.joined.as_deref().unwrap_or_default()))
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

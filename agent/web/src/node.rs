@@ -1,0 +1,253 @@
+//! The page of one member: what is known of it, with its age, and what happened to it.
+
+use axum::extract::Path;
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::links::SetLinks;
+use peerage_api::members::{Member, MemberState};
+use peerage_api::{ApiError, ErrorCode, HowLong, Operation as _};
+use peerage_model::access::{Area, Resource, Verb};
+
+use super::age::size;
+use super::crest::{crest, drawing, hue};
+use super::datacenter::Tab;
+use super::page::{coded, sentence, short};
+use super::summary::happened;
+use super::view::View;
+use super::{guests, own_links};
+
+/// How many of its latest events are shown.
+const EVENTS_MAX: usize = 12;
+
+/// Within so many milliseconds of its peers a clock is right.
+const CLOCK_FITS_MS: u64 = 100;
+
+pub(super) async fn show(view: View, Path(name): Path<String>) -> Response {
+    let member = match view.member(&name) {
+        Ok(member) => member,
+        Err(error) => return view.failed(&error),
+    };
+    let guests = guests::of_node(&view, member).await;
+    let content = html! {
+        (plate(&view, member, &buttons(&view, member)))
+        div.stack {
+            @if let Some(message) = &member.message {
+                @let is_down = member.state == MemberState::Down;
+                div.notice.(if is_down { "bad" } else { "warned" }) {
+                    i.g.(if is_down { "down" } else { "warn" }) aria-hidden="true" {}
+                    div lang="en" { p { (coded(&sentence(message))) } }
+                }
+            }
+            div.grid.even {
+                (vitals(&view, member))
+                (guests)
+                (links(&view, member))
+                (held(&view, member))
+                (events(&view, member))
+            }
+        }
+    };
+    view.framed(&member.name, "nodes", Some(&member.id), &content)
+}
+
+impl View {
+    /// The member with this name or id.
+    pub(super) fn member(&self, name: &str) -> Result<&Member, ApiError> {
+        let same = |member: &&Member| member.id == name || member.name.eq_ignore_ascii_case(name);
+        self.members().iter().find(same).ok_or_else(|| {
+            ApiError::new(
+                ErrorCode::NotFound,
+                format!("there is no node {name:?} that you may look at"),
+            )
+            .hint("the page Nodes lists those that there are")
+        })
+    }
+}
+
+/// The head of a page about a member, in the member's colour, so that nobody takes it for another.
+pub(super) fn plate(view: &View, member: &Member, acts: &Markup) -> Markup {
+    let words = &view.words().nodes;
+    html! {
+        div.plate.(hue(&member.id)) {
+            p.crumb { a href="/" { (view.datacenter()) } a href=(Tab::Nodes.path()) { (view.words().shell.nodes) } }
+            header.head {
+                (crest(&member.id, true))
+                div {
+                    h1 { (member.name) " " (view.state(&member.state)) }
+                    ul.facts {
+                        @let path = view.path_of(member);
+                        @if !path.is_empty() {
+                            li {
+                                (path)
+                                @if let Some(rtt) = member.rtt_ms {
+                                    (view.words().shell.comma) (format!("{rtt:.1}\u{a0}ms"))
+                                }
+                            }
+                        }
+                        @if let Some(version) = &member.version { li { (version) } }
+                        li { (words.id) " " code { (short(&member.id)) } }
+                        @if let Some(joined) = &member.joined { li { (words.joined) " " (view.time(joined)) } }
+                    }
+                }
+                div.acts { (acts) }
+            }
+        }
+    }
+}
+
+fn buttons(view: &View, member: &Member) -> Markup {
+    let words = &view.words().nodes;
+    let to = |what: &str| format!("/nodes/{}/{what}", member.id);
+    let modifies = Verb::modify(Area::Member).on(Resource::Node(&member.name));
+    let leaves = Verb::modify(Area::Node).on(Resource::ThisNode);
+    html! {
+        @if let Some(web) = member.web.as_ref().filter(|_| !member.is_self && member.state == MemberState::Alive) {
+            a.btn href=(web) { (drawing("out", "")) ((words.open_on)(&member.name)) }
+        }
+        (guests::to_maintenance(view, member))
+        a.btn href=(to("deeds")) { (view.words().deeds.link) }
+        @match view.may_not(modifies) {
+            Some(why) => (why),
+            None if member.state == MemberState::Removed => {}
+            None => {
+                @if !member.accepted {
+                    form method="post" action=(to("accept")) { button.btn { ((words.accept)(&member.name)) } }
+                }
+                @if member.unconfirmed.is_some() {
+                    form method="post" action=(to("confirm")) {
+                        button.btn.danger { ((words.confirm)(&member.name)) }
+                    }
+                }
+                @if !member.state.is_gone() { a.btn href=(to("rename")) { (words.rename) } }
+                @if !member.is_self {
+                    a.btn.danger href={ "/remove?node=" (member.id) } { ((words.remove_ask)(&member.name)) }
+                }
+            }
+        }
+        @if member.is_self && view.why_not(leaves).is_none() {
+            a.btn.danger href="/leave" { (words.leave) }
+        }
+    }
+}
+
+fn vitals(view: &View, member: &Member) -> Markup {
+    let words = &view.words().nodes;
+    let is_old = member.state != MemberState::Alive;
+    let vital = |name: &str, value: Markup| {
+        html! { div.vital.old[is_old] { span { (name) } span {} span.big-n { (value) } } }
+    };
+    html! {
+        section.panel {
+            header {
+                h2 { (words.vitals) }
+                @if let Some(age_s) = member.vitals_age_s {
+                    span.age { ((words.says_itself)(&member.name)) (view.age(age_s)) (words.ago) }
+                }
+            }
+            div.vitals {
+                @if let Some(load) = member.load {
+                    (vital(words.load, html! {
+                        (format!("{load:.1} "))
+                        @if let Some(cpus) = member.cpus { small { ((words.processors)(cpus)) } }
+                    }))
+                }
+                @if let (Some(used), Some(all)) = (member.memory_used_bytes, member.memory_bytes) {
+                    (vital(words.memory, html! { (size(used)) " " small { ((words.of_memory)(&size(all))) } }))
+                }
+                @if let Some(uptime_s) = member.uptime_s {
+                    (vital(words.uptime, view.age(uptime_s as f64)))
+                }
+                @if let Some(ahead_ms) = member.clock_ahead_ms {
+                    (vital(words.clock, html! { small { (clock(view, ahead_ms)) } }))
+                }
+            }
+            @let off_ms = member.clock_ahead_ms.map_or(0, i64::unsigned_abs);
+            @if off_ms >= CLOCK_FITS_MS { div.body { p.small.soft { (words.clock_bounds) } } }
+        }
+    }
+}
+
+fn clock(view: &View, ahead_ms: i64) -> String {
+    let words = &view.words().nodes;
+    let off_ms = ahead_ms.unsigned_abs();
+    let off = HowLong::ms(off_ms).to_string();
+    match ahead_ms {
+        _ if off_ms < CLOCK_FITS_MS => words.clock_fits.to_owned(),
+        0.. => (words.ahead)(&off),
+        _ => (words.behind)(&off),
+    }
+}
+
+fn links(view: &View, member: &Member) -> Markup {
+    let words = &view.words().nodes;
+    let told = member.addresses.iter().map(|address| (address, ""));
+    let seen = member.seen_at.iter().map(|address| (address, words.seen_when_joining));
+    html! {
+        section.panel.w7 {
+            header {
+                h2 { (words.links) }
+                @if member.is_self && view.why_not(SetLinks::VERB.on(Resource::ThisNode)).is_none() {
+                    a.btn.s-btn href=(own_links::PATH) { (words.set_links) }
+                }
+            }
+            table.cards {
+                thead { tr { th { (words.address) } th.num { (words.turn) } th {} } }
+                tbody {
+                    @for (turn, (address, note)) in told.chain(seen).enumerate() {
+                        tr {
+                            td.lead-c { code { (address) } }
+                            td.num data-th=(words.turn) { (turn + 1) }
+                            td {
+                                @if member.link.as_ref() == Some(address) {
+                                    span.s.pass { (words.in_use) }
+                                } @else { span.soft { (note) } }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn held(view: &View, member: &Member) -> Markup {
+    let words = &view.words().nodes;
+    let own = view.members().iter().find(|member| member.is_self);
+    let is_same = own.is_some_and(|own| own.digest == member.digest);
+    html! {
+        section.panel.w5 {
+            header { h2 { (words.held) } }
+            div.body {
+                @if is_same { p { span.s.pass { (words.same) } } }
+                @else if member.state == MemberState::Alive { p { span.s.turning { (words.differs) } } }
+                @else { p { span.s.wrap.stale { span { (words.differs_old) } } } }
+                @if let Some(digest) = &member.digest { p.small.soft { code { (short(digest)) } } }
+            }
+        }
+    }
+}
+
+fn events(view: &View, member: &Member) -> Markup {
+    let words = &view.words().nodes;
+    let is_its = |event: &peerage_server::api::Happening| {
+        event.data["id"] == member.id.as_str() || event.node.as_ref() == Some(&member.name)
+    };
+    let caller = view.asking.who.as_ref().ok();
+    let latest =
+        caller.and_then(|caller| view.agent.latest_events(caller, EVENTS_MAX, is_its).ok());
+    let Some(latest) = latest else { return Markup::default() };
+    html! {
+        section.panel {
+            header {
+                h2 { (words.events) }
+                span.age { "UTC" }
+                a href={ (Tab::Events.path()) "?q=node:" (member.name) } { (view.words().summary.all_events) }
+            }
+            @if latest.is_empty() {
+                div.body { p.soft { (words.no_events) } }
+            } @else {
+                ul.ev lang="en" { @for event in &latest { (happened(event)) } }
+            }
+        }
+    }
+}

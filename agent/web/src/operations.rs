@@ -1,0 +1,167 @@
+//! All operations, for whoever writes a program: what they do, what they take, and how to ask for them.
+
+use std::fmt::Write;
+
+use axum::extract::Request;
+use axum::http::header::HOST;
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::description::{Description, Descriptions, Field};
+use peerage_api::openapi::OPENAPI;
+use peerage_api::{Kind, Place};
+use serde_json::{Map, Value};
+
+use super::page::{Width, coded, panel};
+use super::view::View;
+
+pub(super) async fn show(view: View, request: Request) -> Response {
+    // HTTP/2 tells the host in the URL, HTTP/1.1 in a header.
+    let told = request.uri().authority().map(|authority| authority.as_str());
+    let told = told.or_else(|| request.headers().get(HOST)?.to_str().ok());
+    let host = told.unwrap_or("localhost");
+    let operations = Descriptions::new().operations;
+    let mut areas: Vec<&str> = Vec::new();
+    for operation in &operations {
+        if !areas.contains(&operation.verb.area.word()) {
+            areas.push(operation.verb.area.word());
+        }
+    }
+    let content = html! {
+        header.head { h1 { "For programs" } }
+        div.stack lang="en" {
+        section.panel { div.body {
+            p {
+                "Programs ask this node over HTTPS, with a token that "
+                code { "peerage token create" }
+                " prints. On the host itself they need none: "
+                code { "curl --unix-socket /run/peerage/peerage.sock http://peerage/api/v1/status" }
+                "."
+            }
+            p {
+                a href=(OPENAPI) { "The same as OpenAPI 3.1" }
+                ", from which clients can be generated."
+            }
+        } }
+        @for area in areas {
+            (panel(area, &html! {
+                @for operation in operations.iter().filter(|o| o.verb.area.word() == area) {
+                    (described(operation, host))
+                }
+            }))
+        }
+        }
+    };
+    view.page("For programs", Width::Wide, &content)
+}
+
+fn described(operation: &Description, host: &str) -> Markup {
+    html! {
+        details id=(operation.name) {
+            summary {
+                code { (operation.method.name()) " " (operation.path) }
+                br;
+                span.soft { (coded(&operation.summary)) }
+            }
+            @for paragraph in operation.text.split("\n\n") { p { (coded(paragraph)) } }
+            p { "It takes the right " code { (operation.verb) } "." }
+            @if !operation.fields.is_empty() {
+                div.scroll {
+                    table {
+                        thead { tr { th { "Field" } th { "In" } th { "What it is" } } }
+                        tbody { @for field in &operation.fields { (row(field)) } }
+                    }
+                }
+            }
+            pre.token { code { (example(operation, host)) } }
+        }
+    }
+}
+
+fn row(field: &Field) -> Markup {
+    let place = match field.place {
+        Place::Path => "the path",
+        Place::Query => "the query",
+        Place::Header(name) => name,
+        Place::Body => "the body",
+    };
+    html! {
+        tr {
+            td { code { (field.name) } @if field.is_required { " (needed)" } }
+            td { (place) }
+            td { (coded(&field.text)) }
+        }
+    }
+}
+
+/// A command that asks for the operation. What is in capitals is to be filled in.
+fn example(operation: &Description, host: &str) -> String {
+    let mut path = operation.path.clone();
+    let mut query = Vec::new();
+    let mut body = Map::new();
+    for field in &operation.fields {
+        let given = field.schema["examples"].get(0).cloned();
+        let value = || given.clone().unwrap_or_else(|| field.name.to_uppercase().into());
+        match field.place {
+            Place::Path => {
+                let value = value();
+                let text = value.as_str().unwrap_or_default();
+                path = path.replace(&format!("{{{}}}", field.name), text);
+            }
+            Place::Query if field.is_required => {
+                query.push(format!("{}={}", field.name, value().as_str().unwrap_or_default()));
+            }
+            Place::Body if field.is_required || given.is_some() => {
+                body.insert(field.name.clone(), value());
+            }
+            _ => {}
+        }
+    }
+    let mut command = String::from("curl -H \"Authorization: Bearer $TOKEN\"");
+    if operation.kind == Kind::Streamed {
+        command.push_str(" -N");
+    }
+    if operation.kind == Kind::Raw {
+        command.push_str(" -o FILE");
+    }
+    if !operation.method.only_looks() {
+        let _ = write!(command, " -X {}", operation.method.name());
+    }
+    if !body.is_empty() {
+        let _ = write!(command, " --json '{}'", Value::Object(body));
+    }
+    match query.is_empty() {
+        true => _ = write!(command, " https://{host}{path}"),
+        false => _ = write!(command, " 'https://{host}{path}?{}'", query.join("&")),
+    }
+    command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_example_can_be_pasted() {
+        let operations = Descriptions::new().operations;
+        let of = |name: &str| {
+            let operation = operations.iter().find(|operation| operation.name == name).unwrap();
+            example(operation, "pve-1:4748")
+        };
+        let token = "curl -H \"Authorization: Bearer $TOKEN\"";
+        assert_eq!(
+            of("SetFields"),
+            format!(
+                "{token} -X PATCH --json '{{\"set\":{{\"size\":3}}}}' \
+                 https://pve-1:4748/api/v1/settings/storage/nas1"
+            )
+        );
+        assert_eq!(
+            of("CanUser"),
+            format!(
+                "{token} 'https://pve-1:4748/api/v1/access/users/USER/can?path=/settings/storage/nas1&\
+                 right=settings.modify'"
+            )
+        );
+        assert_eq!(of("GetStatus"), format!("{token} https://pve-1:4748/api/v1/status"));
+    }
+}

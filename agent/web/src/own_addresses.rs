@@ -1,0 +1,122 @@
+//! The addresses at which others are to reach this node, as somebody chooses them who lets it join.
+
+use maud::{Markup, html};
+use peerage_api::links::{LinkWish, Links, OwnLink, SetLinks};
+use peerage_types::links::{ADDRESSES_MAX, Place};
+
+use super::view::View;
+
+/// What the form sends. It shows the node's own addresses, and those that were typed before.
+#[derive(Debug, Clone, Default)]
+pub(super) struct OwnAddresses {
+    /// Those that are ticked or typed.
+    pub(super) chosen: Vec<String>,
+    /// All that the form has shown, also those that are not ticked; none before there was a form.
+    shown: Vec<String>,
+}
+
+impl OwnAddresses {
+    /// Takes an address that is ticked or typed. Beyond what a node may have, one more is taken, so that
+    /// it is refused.
+    pub(super) fn choose(&mut self, address: String) {
+        if self.chosen.len() <= ADDRESSES_MAX && !self.chosen.contains(&address) {
+            self.chosen.push(address);
+        }
+    }
+
+    /// Takes an address that the form has shown.
+    pub(super) fn show(&mut self, address: String) {
+        if self.shown.len() < 2 * ADDRESSES_MAX && !self.shown.contains(&address) {
+            self.shown.push(address);
+        }
+    }
+
+    /// Whether somebody has unticked all of them.
+    pub(super) fn are_refused(&self) -> bool {
+        self.chosen.is_empty() && !self.shown.is_empty()
+    }
+
+    /// The links that this node is to have; `None` where it has them, and they are not only tried. Those
+    /// that it has keep their priority and their name.
+    pub(super) fn wish(&self, known: &[OwnLink], are_tried: bool) -> Option<SetLinks> {
+        let is_same = !are_tried && self.chosen.iter().eq(known.iter().map(|link| &link.address));
+        let wish = |address: &String| {
+            let known = known.iter().find(|link| link.address == *address);
+            LinkWish {
+                address: address.clone(),
+                priority: known.map(|link| link.priority),
+                name: known.and_then(|link| link.name.clone()),
+            }
+        };
+        (!is_same && !self.chosen.is_empty())
+            .then(|| SetLinks { links: self.chosen.iter().map(wish).collect(), try_for: None })
+    }
+
+    /// The part of the form.
+    pub(super) fn fields(&self, view: &View, known: &Links) -> Markup {
+        let words = &view.words().join;
+        let known = &known.links;
+        let is_known = |address: &&String| known.iter().any(|link| link.address == **address);
+        // What is no address stays in its field, where it can be mended.
+        let (typed, wrong): (Vec<_>, Vec<_>) = (self.chosen.iter())
+            .filter(|address| !is_known(address))
+            .partition(|address| address.parse::<Place>().is_ok());
+        let further =
+            self.shown.iter().filter(|address| !is_known(address) && !wrong.contains(address));
+        let mut further: Vec<&String> = further.collect();
+        further.extend(typed.into_iter().filter(|address| !self.shown.contains(address)));
+        let is_on = |address: &String| self.shown.is_empty() || self.chosen.contains(address);
+        let tick = |address: &String, interface: Option<&str>| {
+            html! {
+                input type="hidden" name="shown" value=(address);
+                label.check {
+                    input type="checkbox" name="link" value=(address) checked[is_on(address)];
+                    span { code { (address) } " " span.soft { (interface.unwrap_or_default()) } }
+                }
+            }
+        };
+        html! {
+            fieldset.field {
+                legend.label { b.small { (words.reached_at) } }
+                @for link in known { (tick(&link.address, link.interface.as_deref())) }
+                @for address in further { (tick(address, None)) }
+                input.mono name="link" aria-label=(words.another_address) placeholder=(words.another_address)
+                    value=[wrong.first()] autocomplete="off" spellcheck="false";
+                p.help { (words.reached_at_help) }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn link(address: &str, priority: u64, name: Option<&str>) -> OwnLink {
+        OwnLink {
+            address: address.into(),
+            rank: 1,
+            priority,
+            name: name.map(str::to_owned),
+            interface: None,
+            peers_in: 0,
+        }
+    }
+
+    #[test]
+    fn a_link_that_is_known_keeps_its_priority_and_its_name() {
+        let known = [link("10.0.0.1:4747", 1, None), link("10.0.1.1:4747", 2, Some("storage"))];
+        let mut addresses = OwnAddresses::default();
+        assert_eq!(addresses.wish(&known, false), None, "nothing was chosen");
+        addresses.show("10.0.0.1:4747".into());
+        assert!(addresses.are_refused());
+        addresses.choose("10.0.1.1:4747".into());
+        addresses.choose("192.0.2.1".into());
+        let links = addresses.wish(&known, false).unwrap().links;
+        assert_eq!((links[0].priority, links[0].name.as_deref()), (Some(2), Some("storage")));
+        assert_eq!(links[1], LinkWish { address: "192.0.2.1".into(), ..LinkWish::default() });
+        let same =
+            OwnAddresses { chosen: known.iter().map(|k| k.address.clone()).collect(), ..addresses };
+        assert_eq!(same.wish(&known, false), None);
+    }
+}

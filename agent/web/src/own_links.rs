@@ -1,0 +1,182 @@
+//! The page on which somebody sets where this node is reached. It offers a trial first: a wrong address can
+//! cut the node off.
+
+use axum::extract::Form;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::html;
+use peerage_api::links::{ConfirmLinks, GetLinks, LinkWish, Links, ResetLinks, SetLinks};
+use peerage_api::{ApiError, ErrorCode, Operation as _, Span};
+use peerage_model::access::Resource;
+use peerage_server::api::Answer;
+use peerage_types::links::Priority;
+use serde::Deserialize;
+
+use super::change::TRY_SECONDS;
+use super::datacenter::Tab;
+use super::page::{answering, coded, field, wrong};
+use super::view::View;
+
+/// Where the page is.
+pub(super) const PATH: &str = "/links";
+
+/// What the form sends.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Typed {
+    /// One link in a line.
+    links: String,
+    /// The button.
+    what: What,
+}
+
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum What {
+    #[default]
+    Try,
+    Set,
+    Keep,
+    Auto,
+}
+
+pub(super) async fn show(view: View) -> Response {
+    page(&view, None).await
+}
+
+pub(super) async fn change(view: View, Form(typed): Form<Typed>) -> Response {
+    match carry_out(&view, &typed).await {
+        Ok(_) => Redirect::to(PATH).into_response(),
+        Err(error) => page(&view, Some((&typed.links, &error))).await,
+    }
+}
+
+async fn carry_out(view: &View, typed: &Typed) -> Answer<Links> {
+    let try_for = match typed.what {
+        What::Keep => return view.ask(ConfirmLinks {}).await,
+        What::Auto => return view.ask(ResetLinks {}).await,
+        What::Try => Some(Span::seconds(TRY_SECONDS)),
+        What::Set => None,
+    };
+    let known = view.ask(GetLinks {}).await?;
+    let links = wished(&typed.links, &known);
+    let links = links.map_err(|error| ApiError::new(ErrorCode::BadRequest, error))?;
+    view.ask(SetLinks { links, try_for }).await
+}
+
+/// The links that the lines name. Those that the node has keep their names.
+fn wished(lines: &str, known: &Links) -> Result<Vec<LinkWish>, String> {
+    let lines = lines.lines().map(str::trim).filter(|line| !line.is_empty());
+    let wish = |line: &str| {
+        let wish: LinkWish = line.parse()?;
+        let same = known.links.iter().find(|link| link.address == wish.address);
+        Ok(LinkWish { name: same.and_then(|link| link.name.clone()), ..wish })
+    };
+    lines.map(wish).collect()
+}
+
+/// The links as lines of the form.
+fn lines(links: &Links) -> String {
+    let best = u64::from(Priority::BEST);
+    let line = |(address, priority): (&String, u64)| match priority == best {
+        true => address.clone(),
+        false => format!("{address}@{priority}"),
+    };
+    let links = links.links.iter().map(|link| (&link.address, link.priority));
+    links.map(line).collect::<Vec<_>>().join("\n")
+}
+
+async fn page(view: &View, refused: Option<(&str, &ApiError)>) -> Response {
+    let links = match view.ask(GetLinks {}).await {
+        Ok(links) => links,
+        Err(error) => return view.failed(&error),
+    };
+    let words = &view.words().nodes;
+    let title = (words.links_of)(&view.agent.names().0);
+    // The buttons beside the form send no text.
+    let typed = refused.map(|(typed, _)| typed).filter(|typed| !typed.is_empty());
+    let typed = typed.map_or_else(|| lines(&links), str::to_owned);
+    let content = html! {
+        p.crumb {
+            a href="/" { (view.datacenter()) }
+            a href=(Tab::Nodes.path()) { (view.words().shell.nodes) }
+        }
+        header.head { h1 { (title) } }
+        div.stack.page-narrow {
+            @if let Some((_, error)) = refused { (wrong(error)) }
+            @if let Some(until) = &links.tried_until {
+                // The page looks again, and so shows what holds when the time is over.
+                div.notice.warned data-again[view.seconds_until(until).is_some_and(|left| left <= TRY_SECONDS)] {
+                    i.g.due aria-hidden="true" {}
+                    form method="post" action=(PATH) {
+                        p { ((words.links_tried)(until)) }
+                        button.btn.primary name="what" value="keep" { (view.words().settings.keep) }
+                    }
+                }
+            }
+            @match view.may_not(SetLinks::VERB.on(Resource::ThisNode)) {
+                Some(why) => {
+                    section.panel { div.body { pre { (lines(&links)) } (why) } }
+                }
+                None => {
+                    form.panel method="post" action=(PATH) {
+                        div.body {
+                            p { (if links.source == "set" { words.links_set } else { words.links_found }) }
+                            (field("links", words.links, words.links_help, &html! {
+                                // A browser leaves the first line break out.
+                                textarea.mono id="links" name="links" rows="5" spellcheck="false" required {
+                                    "\n" (typed)
+                                }
+                            }))
+                            p.help { (coded(words.links_mean)) }
+                        }
+                        div.foot {
+                            button.btn.primary name="what" value="try" { (view.words().settings.try_out) }
+                            button.btn name="what" value="set" { ((view.words().settings.save)(1)) }
+                            @if links.source == "set" {
+                                button.btn name="what" value="auto" formnovalidate { (words.links_auto) }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    };
+    let error = refused.map(|(_, error)| error);
+    answering(error, view.framed(&title, "nodes", None, &content))
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_api::links::OwnLink;
+
+    use super::*;
+
+    #[test]
+    fn what_the_page_shows_says_the_same_when_it_is_sent_back() {
+        let link = |address: &str, priority, name: Option<&str>| OwnLink {
+            address: address.to_owned(),
+            rank: 1,
+            priority,
+            name: name.map(str::to_owned),
+            interface: None,
+            peers_in: 0,
+        };
+        let links = vec![link("10.0.0.1:4747", 1, None), link("10.0.1.1:4747", 2, Some("storage"))];
+        let known = Links {
+            source: "set".to_owned(),
+            layer: None,
+            overruled: None,
+            tried_until: None,
+            links,
+            peers: Vec::new(),
+        };
+        let shown = lines(&known);
+        assert_eq!(shown, "10.0.0.1:4747\n10.0.1.1:4747@2");
+        let wished = wished(&format!("{}\r\n\r\n", shown.replace('\n', "\r\n")), &known).unwrap();
+        let parts = |wish: &LinkWish| (wish.address.clone(), wish.name.clone());
+        let parts: Vec<_> = wished.iter().map(parts).collect();
+        let expected = [("10.0.0.1:4747", None), ("10.0.1.1:4747", Some("storage".to_owned()))];
+        assert_eq!(parts, expected.map(|(address, name)| (address.to_owned(), name)));
+        assert_eq!(wished[1].priority, Some(2));
+    }
+}

@@ -1,0 +1,115 @@
+//! What people paste as Join Information: the string, whole or broken into lines, or the command around it.
+
+use peerage_cluster::invitation::{JoinInformation, Secret, TokenError};
+
+use super::words::Words;
+
+/// The beginning of the strings of all versions; a number and `-` follow.
+const PREFIX: &str = "peerage";
+
+/// At how many places of a text a string is looked for: a host may have a name that begins like one.
+const STARTS_MAX: usize = 8;
+
+/// Into how many pieces a string may be broken, and how long it may be.
+const PIECES_MAX: usize = 256;
+const CHARS_MAX: usize = 8 * 1024;
+
+/// The Join Information in a pasted text; all that may be meant, where none is whole.
+pub(super) fn information(pasted: &str) -> String {
+    let found = starts(pasted).take(STARTS_MAX).find_map(|start| whole(&pasted[start..]));
+    found.unwrap_or_else(|| {
+        let start = starts(pasted).next().unwrap_or(0);
+        pasted[start..].split_whitespace().collect()
+    })
+}
+
+/// Where a string may begin.
+fn starts(text: &str) -> impl Iterator<Item = usize> {
+    text.match_indices(PREFIX).map(|(at, _)| at).filter(|at| {
+        let rest = &text[at + PREFIX.len()..];
+        let number = rest.bytes().take_while(u8::is_ascii_digit).count();
+        number > 0 && rest[number..].starts_with('-')
+    })
+}
+
+/// The string with which this text begins. Its checksum tells where it ends, whatever follows.
+fn whole(text: &str) -> Option<String> {
+    let is_of_it = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+    let pieces = text.split(|c| !is_of_it(c)).filter(|piece| !piece.is_empty());
+    let mut string = String::new();
+    for piece in pieces.take(PIECES_MAX) {
+        string.push_str(piece);
+        if string.len() > CHARS_MAX {
+            return None;
+        }
+        if matches!(JoinInformation::parse(&string), Ok(_) | Err(TokenError::Forged)) {
+            return Some(string);
+        }
+    }
+    None
+}
+
+/// Why this is no Join Information, in the reader's language; `None` where it is.
+pub(super) fn mistake(token: &str, words: &Words) -> Option<&'static str> {
+    let words = &words.join;
+    Some(match JoinInformation::parse(token).err()? {
+        TokenError::NotJoinInformation => words.not_information,
+        TokenError::Version => words.other_version,
+        TokenError::Damaged => words.damaged,
+        TokenError::Forged => words.forged,
+        TokenError::Password => words.wrong_password,
+    })
+}
+
+/// Whether this password belongs to the Join Information.
+pub(super) fn opens(token: &str, password: &str) -> bool {
+    let secret = Secret::from_password(password);
+    let information = JoinInformation::parse(token);
+    information.is_ok_and(|information| secret.is_ok_and(|secret| information.opens_with(&secret)))
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_cluster::invitation::{Invitation, Terms};
+    use peerage_types::id::DataCenterId;
+    use peerage_types::identity::Keypair;
+
+    use super::*;
+
+    fn string() -> String {
+        let (key, secret) = (Keypair::from_seed([1; 32]), Secret::new([7; 16]));
+        let terms = Terms {
+            datacenter: DataCenterId([9; 16]),
+            datacenter_name: "Harbour Lab".into(),
+            issuer: key.node_id(),
+            issuer_name: "pve-1".into(),
+            invite: secret.key().invite_id(),
+            seeds: Vec::new(),
+            issued_ms: 1_000,
+            expires_ms: 2_000,
+            uses: Some(1),
+            node_name: None,
+            strict: false,
+        };
+        let invitation = Invitation::issue(terms, &key);
+        JoinInformation { invitation, secret: Some(secret) }.to_string()
+    }
+
+    #[test]
+    fn the_string_is_found_in_whatever_was_pasted_with_it() {
+        let string = string();
+        let (start, end) = string.split_at(40);
+        for pasted in [
+            string.clone(),
+            format!("peerage join {string}"),
+            format!("root@peerage1-lab:~# sudo peerage join '{string}' --name pve-2"),
+            format!("$ peerage join \"{string}\" --password abcde-fghij"),
+            format!("  {start}\r\n  {end}\n"),
+            format!("peerage join {start}\\\n{end} --replace"),
+        ] {
+            assert_eq!(information(&pasted), string, "{pasted:?}");
+        }
+        assert_eq!(information("peerage join peerage1-AAAA x"), "peerage1-AAAAx");
+        assert_eq!(information("good morning"), "goodmorning");
+    }
+}

@@ -1,0 +1,74 @@
+//! Lists to choose from, for fields that also take what is in no list.
+
+use std::collections::BTreeSet;
+
+use maud::{Markup, html};
+use peerage_api::access::{ListGroups, ListTokens, ListUsers};
+use peerage_api::settings::ListDocuments;
+use peerage_model::access::Verb;
+use tokio::task::yield_now;
+
+use crate::view::View;
+
+/// The ids of the lists.
+pub(super) const USERS: &str = "users";
+pub(super) const RIGHTS: &str = "rights";
+pub(super) const GRANTEES: &str = "grantees";
+pub(super) const PATHS: &str = "paths";
+
+/// How many members have their paths in the list.
+const MEMBERS_MAX: usize = 100;
+
+/// How many documents are looked at for the sections of the settings.
+const DOCUMENTS_MAX: usize = 1000;
+
+fn list(id: &str, options: impl IntoIterator<Item = String>) -> Markup {
+    html! { datalist id=(id) { @for option in options { option value=(option) {} } } }
+}
+
+/// The users, as a question about one may name them.
+pub(super) async fn users(view: &View) -> Markup {
+    let users = view.listed(ListUsers {}).await;
+    list(USERS, users.into_iter().map(|user| format!("user:{}", user.name)))
+}
+
+/// What can be allowed.
+pub(super) fn rights() -> Markup {
+    list(RIGHTS, Verb::ALL.map(|verb| verb.to_string()))
+}
+
+/// All to whom a role can be granted.
+pub(super) async fn grantees(view: &View) -> Markup {
+    let users =
+        view.listed(ListUsers {}).await.into_iter().map(|user| format!("user:{}", user.name));
+    let groups = view.listed(ListGroups {}).await;
+    let groups = groups.into_iter().map(|group| format!("group:{}", group.name));
+    let tokens = view.listed(ListTokens {}).await;
+    let tokens = tokens.into_iter().map(|token| format!("token:{}", token.name));
+    let local = ["local:others", "local:group", "local:root"].map(str::to_owned);
+    list(GRANTEES, users.chain(groups).chain(local).chain(tokens))
+}
+
+/// Paths on which a role is often granted.
+pub(super) async fn paths(view: &View) -> Markup {
+    let fixed = ["/", "/settings", "/nodes", "/access", "/access/users", "/certs"];
+    let nodes = view.current().take(MEMBERS_MAX).map(|member| format!("/nodes/{}", member.name));
+    let sections = sections(view).await.into_iter().map(|section| format!("/settings/{section}"));
+    list(PATHS, fixed.map(str::to_owned).into_iter().chain(sections).chain(nodes))
+}
+
+/// What stands before the first `/` of the paths of documents.
+async fn sections(view: &View) -> BTreeSet<String> {
+    let mut sections = BTreeSet::new();
+    let listed = view.ask(ListDocuments::default()).await;
+    let (Ok(documents), Ok(sight)) = (listed, view.sight()) else { return sections };
+    for document in documents.into_iter().take(DOCUMENTS_MAX) {
+        let document = document.make();
+        if sight.shows(&document) {
+            sections.extend(document.path.split('/').next().map(str::to_owned));
+        }
+        // Others get their turn, however much there is.
+        yield_now().await;
+    }
+    sections
+}

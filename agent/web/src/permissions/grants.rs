@@ -1,0 +1,163 @@
+//! Grants: the table of them, the form that makes one, and what somebody loses when one ends.
+
+use maud::{Markup, html};
+use peerage_api::access::{Grant, ListRoles};
+use peerage_model::access::{Area, Resource, Verb};
+
+use super::asking::Doubt;
+use super::choices::{GRANTEES, PATHS};
+use super::draft::{Draft, Line, Refused};
+use super::place::Place;
+use crate::page::{check, field};
+use crate::view::View;
+
+/// The panel of these grants. On the page of a user or a group the form grants to these.
+pub(super) async fn panel(
+    view: &View,
+    place: &Place,
+    grants: &[Grant],
+    refused: Option<&Refused>,
+) -> Markup {
+    let words = &view.words().permissions;
+    let may_not = view.may_not(Verb::modify(Area::Access).on(Resource::Anywhere));
+    html! {
+        section.panel {
+            header { h2 { (words.grants_panel) } span.soft { (words.add_up) } }
+            @if grants.is_empty() { div.body { p.soft { (words.no_grants) } } }
+            @else { (table(view, place, grants)) div.body { p.small.soft { (words.apart) } } }
+            @match may_not {
+                Some(why) => { div.foot { (why) } }
+                None => (granting(view, place, refused).await),
+            }
+        }
+    }
+}
+
+fn table(view: &View, place: &Place, grants: &[Grant]) -> Markup {
+    let words = &view.words().permissions;
+    let may = |id| view.why_not(Verb::modify(Area::Access).on(Resource::Grant(id))).is_none();
+    html! {
+        table.cards.rows {
+            thead {
+                tr {
+                    th { (words.to) } th { (words.role) } th { (words.on) } th { (words.until) }
+                    th { (words.because) } th { span.vh { (words.end_it) } }
+                }
+            }
+            tbody {
+                @for grant in grants {
+                    tr data-key=(grant.id) {
+                        td.lead-c data-th=(words.to) {
+                            b { (grant.to) }
+                            @match grant.to.as_str() {
+                                "local:root" => { span.sub2 { (words.all_roots) } }
+                                "local:group" => { span.sub2 { (words.all_groups) } }
+                                "local:others" => { span.sub2 { (words.all_others) } }
+                                _ => {}
+                            }
+                        }
+                        td data-th=(words.role) {
+                            @if grant.forbid { span.s.refuses { (words.forbidden) " " (grant.role) } }
+                            @else { (grant.role) }
+                        }
+                        td data-th=(words.on) {
+                            code { (grant.path) } @if grant.propagate { " " span.soft { (words.and_below) } }
+                        }
+                        td data-th=(words.until) {
+                            @if let Some(until) = &grant.rests_until {
+                                span.s.paused { (words.rests) " " (view.time(until)) }
+                            } @else { @match &grant.until {
+                                _ if grant.expired => span.s.expired { (words.ended) },
+                                Some(until) => (view.time(until)),
+                                None => span.soft { (words.no_end) },
+                            } }
+                        }
+                        td data-th=(words.because) {
+                            (grant.reason.as_deref().unwrap_or_default())
+                            @if let Some(by) = &grant.by { span.sub2 { ((words.granted_by)(by)) } }
+                        }
+                        td.num { @if may(&grant.id) { (place.ask("end", &grant.id, words.end_ask)) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+async fn granting(view: &View, place: &Place, refused: Option<&Refused>) -> Markup {
+    let words = &view.words().permissions;
+    let draft = Draft::new("grant", place, refused);
+    let roles = view.listed(ListRoles {}).await;
+    let role = html! {
+        select id=(draft.id("role")) name="role" required {
+            option value="" { (words.choose) }
+            @for role in &roles {
+                option value=(role.id) data-key=(role.id) lang=[role.built_in.then_some("en")]
+                    selected[draft.has("role", &role.id, false)] {
+                    (role.name) @if let Some(comment) = &role.comment { " – " (comment) }
+                }
+            }
+        }
+    };
+    let (whom, path) = (
+        Line { example: "user:ada", help: words.to_help, list: Some(GRANTEES), ..Line::default() },
+        Line { example: "/", help: words.path_help, list: Some(PATHS), ..Line::default() },
+    );
+    let until = Line { help: words.until_help, ..Line::default() };
+    let fields = html! {
+        @match place {
+            // Ids, since the name may change while the page is open.
+            Place::User(_) | Place::Group(_) => { input type="hidden" name="to" value=(place.word()); }
+            _ => (draft.line("to", words.to, &Line { is_required: true, ..whom })),
+        }
+        // Who may grant on some paths only sees no list of roles, and types the name.
+        @if roles.is_empty() {
+            (draft.line("role", words.role, &Line { example: "Auditor", is_required: true, ..Line::default() }))
+        } @else { (field(&draft.id("role"), words.role, "", &role)) }
+        (draft.line("path", words.on, &Line { is_required: true, ..path }))
+        (draft.line("until", words.until, &until))
+        (draft.line("reason", words.because, &Line::default()))
+        div.field {
+            (check("forbid", words.forbid, words.forbid_help, draft.has("forbid", "true", false)))
+        }
+    };
+    draft.folded(words.grant, &fields, words.grant_it)
+}
+
+/// What it means to end a grant: who loses which role where.
+pub(super) fn ending(view: &View, grant: &Grant) -> Doubt {
+    let words = &view.words().permissions;
+    let (kind, name) = grant.to.split_once(':').unwrap_or(("", &grant.to));
+    let (rank, host) = match name.split_once('@') {
+        Some((rank, host)) if kind == "local" => (rank, Some(host)),
+        _ => (name, None),
+    };
+    let who = match (kind, rank) {
+        ("user", _) => name.to_owned(),
+        ("group", _) => (words.whole_group)(name),
+        ("token", _) => (words.program)(name),
+        (_, "root") => words.all_roots.to_owned(),
+        (_, "group") => words.all_groups.to_owned(),
+        (_, "others") => words.all_others.to_owned(),
+        _ => grant.to.clone(),
+    };
+    let means = html! {
+        dl.kv {
+            dt { (words.who) }
+            dd {
+                b { (who) }
+                @if let Some(host) = host { " " span.soft { "(" ((words.only_on)(host)) ")" } }
+            }
+            dt { (if grant.forbid { words.regains } else { words.loses }) }
+            dd { (words.the_role) " " b { (grant.role) } }
+            dt { (words.on) }
+            dd { code { (grant.path) } @if grant.propagate { " " (words.and_below) } }
+        }
+        @if kind == "local" && rank == "root" && !grant.forbid { p { (words.root_keeps) } }
+        p.soft { (if grant.forbid { words.grants_hold } else { words.others_hold }) }
+    };
+    let (title, button) = (words.end_title.to_owned(), words.end_grant.to_owned());
+    // What holds by default ends for good.
+    let trial = (!grant.id.starts_with("default:")).then_some(words.end_trial);
+    Doubt { title, means, button, trial }
+}

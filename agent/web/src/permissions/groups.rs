@@ -1,0 +1,187 @@
+//! Groups: the table of them, and the page of one with all who are in it.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::access::{Group, ListGrants, ListGroups, ListUsers, User};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_model::access::{Area, Resource, Verb};
+
+use super::asking::{Doubt, crumbs};
+use super::draft::{Draft, Line, Refused, aside};
+use super::place::Place;
+use super::{choices, grants};
+use crate::page::answering;
+use crate::view::View;
+
+/// Whether the reader may change groups: who is in them decides what is granted everywhere.
+fn may_modify(view: &View) -> bool {
+    view.why_not(Verb::modify(Area::Access).on(Resource::Root)).is_none()
+}
+
+/// The panel of all groups.
+pub(super) fn panel(view: &View, groups: &[Group], refused: Option<&Refused>) -> Markup {
+    let (words, draft) = (&view.words().permissions, Draft::new("group", &Place::All, refused));
+    let name = Line { example: "operators", is_required: true, ..Line::default() };
+    let fields = html! {
+        (draft.line("name", words.name, &name))
+        (draft.line("comment", words.comment, &Line::default()))
+    };
+    html! {
+        section.panel {
+            header { h2 { (words.groups) } }
+            @if groups.is_empty() { div.body { p.soft { (words.no_groups) } } }
+            @else {
+                table.cards {
+                    thead { tr { th { (words.name) } th { (words.users_panel) } th { (words.comment) } } }
+                    tbody {
+                        @for group in groups {
+                            tr data-key=(group.id) {
+                                td.lead-c data-th=(words.name) {
+                                    a href=(Place::Group(group.id.clone()).path()) { b { (group.name) } }
+                                }
+                                td data-th=(words.users_panel) { (group.users.join(", ")) }
+                                td data-th=(words.comment) { (group.comment.as_deref().unwrap_or_default()) }
+                            }
+                        }
+                    }
+                }
+            }
+            @if may_modify(view) { (draft.folded(words.add_group, &fields, words.add_it)) }
+        }
+    }
+}
+
+/// The page of the group with this id, or this name.
+pub(super) async fn page(view: &View, id: &str, refused: Option<&Refused>) -> Response {
+    let groups = view.listed(ListGroups {}).await;
+    let Some(group) = groups.iter().find(|group| group.id == id || group.name == id) else {
+        return view.failed(&ApiError::new(ErrorCode::NotFound, "there is no such group"));
+    };
+    let (words, place) = (&view.words().permissions, Place::Group(group.id.clone()));
+    let users = view.listed(ListUsers {}).await;
+    let mut granted = view.listed(ListGrants {}).await;
+    granted.retain(|grant| grant.to.strip_prefix("group:") == Some(&group.name));
+    let draft = Draft::new("set-group", &place, refused);
+    let line = |now| Line { now, ..Line::default() };
+    let fields = html! {
+        (draft.line("name", words.name, &Line { is_required: true, ..line(&group.name) }))
+        (draft.line("comment", words.comment, &line(group.comment.as_deref().unwrap_or_default())))
+    };
+    let panels = html! {
+        (members(view, &place, group, &users, refused))
+        (nested(view, &place, group, &groups, refused))
+        (grants::panel(view, &place, &granted, refused).await)
+        @if may_modify(view) {
+            section.panel { (draft.folded(words.set_details, &fields, words.save)) }
+        }
+        (choices::paths(view).await)
+    };
+    let content = html! {
+        (crumbs(view))
+        header.head {
+            div {
+                h1 { (group.name) }
+                ul.facts {
+                    li { ((words.users)(group.users.len())) }
+                    @if let Some(comment) = &group.comment { li { (comment) } }
+                }
+            }
+            @if may_modify(view) {
+                div.acts { (place.ask("remove-group", &group.id, words.remove)) }
+            }
+        }
+        div.stack { (aside(refused)) (panels) }
+    };
+    let error = refused.map(|refused| &refused.error);
+    answering(error, view.framed(&group.name, "rights", None, &content))
+}
+
+fn members(
+    view: &View,
+    place: &Place,
+    group: &Group,
+    users: &[User],
+    refused: Option<&Refused>,
+) -> Markup {
+    let words = &view.words().permissions;
+    let (may, draft) = (may_modify(view), Draft::new("join", place, refused));
+    let is_direct = |user: &User| user.groups.contains(&group.name);
+    let inside = users.iter().filter(|user| group.users.contains(&user.name));
+    let outside = users.iter().filter(|user| !is_direct(user));
+    let mut outside = outside.map(|user| (user.id.as_str(), user.name.as_str())).peekable();
+    html! {
+        section.panel {
+            header { h2 { (words.users_panel) } }
+            @if group.users.is_empty() { div.body { p.soft { (words.nobody_in) } } }
+            @else {
+                table.cards {
+                    tbody {
+                        @for user in inside {
+                            tr data-key=(user.id) {
+                                td.lead-c { a href=(Place::User(user.id.clone()).path()) { b { (user.name) } } }
+                                td { @if !is_direct(user) { span.soft { (words.through_group) } } }
+                                td.num {
+                                    @if may && is_direct(user) { (place.act("quit", &user.id, words.take_out)) }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+            @if may && outside.peek().is_some() {
+                (draft.folded(words.put_user, &draft.select("id", words.user, words.choose, outside), words.add_it))
+            }
+        }
+    }
+}
+
+/// The groups whose users are in this one, too.
+fn nested(
+    view: &View,
+    place: &Place,
+    group: &Group,
+    groups: &[Group],
+    refused: Option<&Refused>,
+) -> Markup {
+    let words = &view.words().permissions;
+    let (may, draft) = (may_modify(view), Draft::new("nest", place, refused));
+    let others = groups.iter().filter(|other| other.id != group.id);
+    let (inside, outside): (Vec<&Group>, Vec<&Group>) =
+        others.partition(|other| other.groups.contains(&group.name));
+    let outside = outside.iter().map(|other| (other.id.as_str(), other.name.as_str()));
+    let may_add = may && outside.len() > 0;
+    html! {
+        @if may_add || !inside.is_empty() {
+            section.panel {
+                header { h2 { (words.groups_inside) } }
+                @if inside.is_empty() { div.body { p.soft { (words.no_groups_inside) } } }
+                @else {
+                    table.cards {
+                        tbody {
+                            @for other in inside {
+                                tr data-key=(other.id) {
+                                    td.lead-c { a href=(Place::Group(other.id.clone()).path()) { b { (other.name) } } }
+                                    td.num { @if may { (place.act("unnest", &other.id, words.take_out)) } }
+                                }
+                            }
+                        }
+                    }
+                }
+                @if may_add {
+                    (draft.folded(words.put_group, &draft.select("id", words.group, words.choose, outside), words.add_it))
+                }
+            }
+        }
+    }
+}
+
+/// What it means to remove a group.
+pub(super) fn removing(view: &View, group: &Group) -> Doubt {
+    let words = &view.words().permissions;
+    let title = (words.remove_title)(&group.name);
+    let means = html! {
+        p { (words.remove_group_means) }
+        @if !group.users.is_empty() { dl.kv { dt { (words.users_panel) } dd { (group.users.join(", ")) } } }
+    };
+    Doubt { means, button: title.clone(), title, trial: None }
+}

@@ -1,0 +1,106 @@
+//! The question whether a user may do something.
+
+use maud::{Markup, html};
+use peerage_api::access::{CanUser, Verdict};
+use peerage_server::api::Answer;
+use serde::Deserialize;
+
+use super::choices::{PATHS, RIGHTS, USERS};
+use crate::other_eyes::whose;
+use crate::page::{coded, wrong};
+use crate::view::View;
+
+/// What one may ask for.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Question {
+    user: String,
+    right: String,
+    path: String,
+}
+
+/// A path as it was meant: it begins with a slash. Where nothing was typed, nothing is meant.
+pub(super) fn path(typed: &str) -> String {
+    match typed.trim() {
+        "" => String::new(),
+        typed => format!("/{}", typed.trim_start_matches('/')),
+    }
+}
+
+/// The panel with the question, and with the answer where it was asked.
+pub(super) async fn panel(view: &View, question: &Question) -> Markup {
+    let words = &view.words().permissions;
+    let typed = question.user.trim();
+    let user = typed.strip_prefix("user:").unwrap_or(typed).to_owned();
+    let verdict = match user.is_empty() {
+        true => None,
+        false => {
+            let (user, right) = (user.clone(), question.right.trim().to_owned());
+            Some(view.ask(CanUser { user, right, path: path(&question.path) }).await)
+        }
+    };
+    let policy = view.agent.sign_in().rights().policy();
+    let caller = view.asking.who.as_ref().ok();
+    let eyes = caller.and_then(|caller| whose(&policy, caller, &user));
+    let ask = |name: &str, label: &str, value: &str, example: &str, list: &str| {
+        html! {
+            label.field {
+                span.label { (label) }
+                input.mono name=(name) value=(value) placeholder=(example) required list=(list)
+                    spellcheck="false" autocomplete="off";
+            }
+        }
+    };
+    html! {
+        section.panel {
+            header { h2 { (words.can) } }
+            div.body {
+                form.tools.ask {
+                    (ask("user", words.who, &question.user, "ada", USERS))
+                    (ask("right", words.does, &question.right, "settings.modify", RIGHTS))
+                    (ask("path", words.to_what, &question.path, "/settings/storage", PATHS))
+                    button.btn { (words.ask) }
+                }
+                @if let Some(verdict) = &verdict { (told(view, verdict)) }
+                @if let Some(id) = eyes {
+                    form method="post" action="/eyes" {
+                        input type="hidden" name="user" value=(id);
+                        button.btn { ((words.as_user)(&user)) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn told(view: &View, verdict: &Answer<Verdict>) -> Markup {
+    let words = &view.words().permissions;
+    let verdict = match verdict {
+        Ok(verdict) => verdict,
+        Err(error) => return wrong(error),
+    };
+    html! {
+        div.notice.(if verdict.allowed { "good" } else { "bad" }) role="status" {
+            i.g.(if verdict.allowed { "pass" } else { "refuses" }) aria-hidden="true" {}
+            div {
+                p {
+                    b { (if verdict.allowed { words.yes } else { words.no }) } " "
+                    span lang="en" { (coded(&verdict.reason)) }
+                }
+                @if let Some(hint) = &verdict.hint { p.small lang="en" { (coded(hint)) } }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_path_is_taken_with_a_slash_before_it_and_without() {
+        for (typed, meant) in
+            [("settings/dns", "/settings/dns"), (" /nodes ", "/nodes"), ("/", "/"), ("", "")]
+        {
+            assert_eq!(super::path(typed), meant);
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Roles, which are sets of rights: the table of them, and the page of one.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::access::{ListRoles, Role};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_model::access::{Area, Resource, Verb};
+
+use super::asking::{Doubt, crumbs};
+use super::draft::{Draft, Line, Refused, aside, was};
+use super::place::Place;
+use crate::page::answering;
+use crate::view::View;
+
+fn may_modify(view: &View) -> bool {
+    view.why_not(Verb::modify(Area::Access).on(Resource::Root)).is_none()
+}
+
+/// What a role is for. The built-in ones say it in English.
+fn comment(role: &Role) -> Markup {
+    html! {
+        @if let Some(comment) = &role.comment {
+            span lang=[role.built_in.then_some("en")] { (comment) }
+        }
+    }
+}
+
+/// The panel of all roles.
+pub(super) fn panel(view: &View, roles: &[Role], refused: Option<&Refused>) -> Markup {
+    let (words, draft) = (&view.words().permissions, Draft::new("role", &Place::All, refused));
+    html! {
+        section.panel {
+            header { h2 { (words.roles) } }
+            table.cards {
+                thead { tr { th { (words.name) } th { (words.comment) } } }
+                tbody {
+                    @for role in roles {
+                        tr data-key=(role.id) {
+                            td.lead-c data-th=(words.name) {
+                                a href=(Place::Role(role.id.clone()).path()) { b { (role.name) } }
+                                @if !role.built_in { " " span.tag { (words.own) } }
+                            }
+                            td data-th=(words.comment) { (comment(role)) }
+                        }
+                    }
+                }
+            }
+            @if may_modify(view) {
+                (draft.folded(words.add_role, &fields(view, &draft, None), words.add_it))
+            }
+        }
+    }
+}
+
+fn fields<'a>(view: &View, draft: &Draft<'a>, role: Option<&'a Role>) -> Markup {
+    let words = &view.words().permissions;
+    let verbs = Verb::ALL.map(|verb| verb.to_string());
+    let verbs = verbs.iter().map(|verb| (verb.as_str(), verb.as_str()));
+    let has = |verb: &str| role.is_some_and(|role| role.rights.iter().any(|right| right == verb));
+    let name = role.map(|role| role.name.as_str()).unwrap_or_default();
+    let comment = role.and_then(|role| role.comment.as_deref()).unwrap_or_default();
+    let line = |now| Line { now, ..Line::default() };
+    html! {
+        (draft.line("name", words.name, &Line { is_required: true, ..line(name) }))
+        (draft.line("comment", words.comment, &line(comment)))
+        @if let Some(role) = role {
+            @let now = role.rights.join(" ");
+            input type="hidden" name=(was("rights")) value=(draft.text(&was("rights"), &now));
+        }
+        (draft.boxes("rights", words.rights, verbs, has))
+    }
+}
+
+/// The page of the role with this id, or this name.
+pub(super) async fn page(view: &View, id: &str, refused: Option<&Refused>) -> Response {
+    let roles = view.listed(ListRoles {}).await;
+    let Some(role) = roles.iter().find(|role| role.id == id || role.name == id) else {
+        return view.failed(&ApiError::new(ErrorCode::NotFound, "there is no such role"));
+    };
+    let (words, place) = (&view.words().permissions, Place::Role(role.id.clone()));
+    let draft = Draft::new("set-role", &place, refused);
+    let may_modify = may_modify(view) && !role.built_in;
+    let panels = html! {
+        section.panel {
+            header { h2 { (words.rights) } }
+            div.body { ul.count { @for right in &role.rights { li { code { (right) } } } } }
+            @if may_modify {
+                (draft.folded(words.set_details, &fields(view, &draft, Some(role)), words.save))
+            }
+        }
+    };
+    let content = html! {
+        (crumbs(view))
+        header.head {
+            div {
+                h1 { (role.name) }
+                ul.facts {
+                    li { (if role.built_in { words.built_in } else { words.own }) }
+                    li { (comment(role)) }
+                }
+            }
+            @if may_modify { div.acts { (place.ask("remove-role", &role.id, words.remove)) } }
+        }
+        div.stack { (aside(refused)) (panels) }
+    };
+    let error = refused.map(|refused| &refused.error);
+    answering(error, view.framed(&role.name, "rights", None, &content))
+}
+
+/// What it means to remove a role.
+pub(super) fn removing(view: &View, role: &Role) -> Doubt {
+    let words = &view.words().permissions;
+    let title = (words.remove_title)(&role.name);
+    Doubt {
+        means: html! { p { (words.remove_role_means) } },
+        button: title.clone(),
+        title,
+        trial: None,
+    }
+}

@@ -1,0 +1,155 @@
+//! Tokens, by which programs ask in the name of a user: the table of them, the form that makes one, and the
+//! page that shows the new one this once.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::access::{CreateToken, Token};
+use peerage_model::access::{Resource, Verb};
+use peerage_server::api::Answer;
+
+use super::asking::Doubt;
+use super::choices::USERS;
+use super::draft::{Draft, Filled, Line, Refused};
+use super::place::Place;
+use crate::page::{answering, panel as panel_of};
+use crate::view::View;
+
+/// The panel of the tokens of whoever is signed in, for the page of that user.
+pub(crate) fn own(view: &View, tokens: &[Token], user: &str) -> Markup {
+    panel(view, &Place::Own, tokens, Some(user), None)
+}
+
+/// The panel of these tokens. The form makes one for `user`, given by id, or for whom one types.
+pub(super) fn panel(
+    view: &View,
+    place: &Place,
+    tokens: &[Token],
+    user: Option<&str>,
+    refused: Option<&Refused>,
+) -> Markup {
+    let words = &view.words().permissions;
+    let may_make = match user {
+        Some(user) => view.why_not(Verb::KEYS.on(Resource::Account(user))),
+        None => view.why_not(Verb::KEYS.on(Resource::Access)),
+    };
+    html! {
+        section.panel {
+            header { h2 { (words.tokens) } }
+            @if tokens.is_empty() { div.body { p.soft { (words.no_tokens) } } }
+            @else { (table(view, place, tokens)) }
+            @if may_make.is_none() {
+                (Draft::new("token", place, refused)
+                    .folded(words.make_token, &fields(view, place, user, refused), words.make_it))
+            }
+        }
+    }
+}
+
+fn table(view: &View, place: &Place, tokens: &[Token]) -> Markup {
+    let words = &view.words().permissions;
+    let may = |id| view.why_not(Verb::KEYS.on(Resource::Token(id))).is_none();
+    html! {
+        table.cards {
+            thead {
+                tr {
+                    th { (words.token) } th { (words.may) } th { (words.used) } th { (words.until) }
+                    th { span.vh { (words.revoke) } }
+                }
+            }
+            tbody {
+                @for token in tokens {
+                    tr data-key=(token.id) {
+                        td.lead-c data-th=(words.token) {
+                            b { (token.name) }
+                            @if *place == Place::All { span.sub2 { (words.of) " " (token.user) } }
+                        }
+                        td data-th=(words.may) { (token.scopes.join(", ")) }
+                        td data-th=(words.used) {
+                            @match &token.used { Some(used) => (view.time(used)), None => (words.never) }
+                        }
+                        td data-th=(words.until) {
+                            @match &token.expires { Some(ends) => (view.time(ends)), None => (words.no_end) }
+                        }
+                        td.num { @if may(&token.id) { (place.ask("revoke", &token.id, words.revoke_ask)) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn fields(view: &View, place: &Place, user: Option<&str>, refused: Option<&Refused>) -> Markup {
+    let (words, draft) = (&view.words().permissions, Draft::new("token", place, refused));
+    let line = |example, help| Line { example, help, ..Line::default() };
+    html! {
+        (draft.line("name", words.name, &Line { is_required: true, ..line("ci", "") }))
+        @match user {
+            Some(user) => { input type="hidden" name="user" value=(user); }
+            None => {
+                (draft.line("user", words.who, &Line {
+                    is_required: true, list: Some(USERS), ..line("ada", "")
+                }))
+            }
+        }
+        (draft.line("scope", words.may, &line("read", words.scope_help)))
+        (draft.line("until", words.until, &line("90d", words.ttl_help)))
+        @if confirms(view, user) {
+            (draft.password("current", words.current, words.current_help, "current-password"))
+        }
+    }
+}
+
+/// Whether somebody makes a token of the own with this form, or could: that takes the own password, unless
+/// it is a user of the host that asks, who has none here.
+fn confirms(view: &View, user: Option<&str>) -> bool {
+    let own = view.asking.who.as_ref().ok().and_then(|caller| caller.user());
+    own.is_some_and(|own| user.is_none_or(|user| user == own.id.to_string()))
+}
+
+/// Makes a token, and returns its text.
+pub(super) async fn make(view: &View, filled: &Filled) -> Answer<String> {
+    let user = filled.given("user").unwrap_or_default();
+    let request = CreateToken {
+        name: filled.given("name").unwrap_or_default(),
+        user: user.strip_prefix("user:").unwrap_or(&user).to_owned(),
+        scopes: filled.text("scope").split_whitespace().map(str::to_owned).collect(),
+        ttl: filled.span("until")?,
+        current: Some(filled.text("current").to_owned()).filter(|current| !current.is_empty()),
+    };
+    Ok(view.ask(request).await?.token)
+}
+
+/// The page that shows a token, which nobody can see again.
+pub(super) fn made(view: &View, place: &Place, token: &str) -> Response {
+    let words = &view.words().permissions;
+    let content = html! {
+        header.head { h1 { (words.made_token) } }
+        div.stack.page-narrow {
+            (panel_of(words.shown_once, &html! {
+                output.token #token { (token) }
+                div.acts { (view.copying("token")) a.btn href=(place.path()) { (words.have_it) } }
+            }))
+        }
+    };
+    view.framed(words.made_token, "rights", None, &content)
+}
+
+/// The page with the form alone, as it comes back to whoever makes a token of the own.
+pub(super) fn again(view: &View, refused: &Refused) -> Response {
+    let (words, user) = (&view.words().permissions, refused.filled.text("user"));
+    let fields = fields(view, &Place::Own, Some(user), Some(refused));
+    let form = Draft::new("token", &Place::Own, Some(refused)).form(&fields, words.make_it);
+    let content = html! {
+        header.head { h1 { (words.make_token) } }
+        div.stack.page-narrow { section.panel { (form) } }
+    };
+    answering(Some(&refused.error), view.framed(words.make_token, "rights", None, &content))
+}
+
+/// What it means to revoke a token.
+pub(super) fn revoking(view: &View, token: &Token) -> Doubt {
+    let words = &view.words().permissions;
+    let title = (words.revoke_title)(&token.name);
+    let means = html! { p { ((words.revoke_means)(&token.user)) } };
+    Doubt { means, button: title.clone(), title, trial: None }
+}

@@ -1,0 +1,43 @@
+//! The secrets of a document, for whoever may see them and asks for it. Each look is an event.
+
+use axum::extract::Path;
+use axum::response::Response;
+use maud::html;
+use peerage_api::settings::GetDocument;
+
+use super::page::panel;
+use super::settings::{crumbs, page_of};
+use super::value::text_of;
+use super::view::View;
+
+pub(super) async fn reveal(view: View, Path(path): Path<String>) -> Response {
+    // The event would name the user as whom the reader sees the pages.
+    if view.really.is_some() {
+        return view.failed(&super::other_eyes::only_looks());
+    }
+    let document = match view
+        .ask(GetDocument { path: path.clone(), reveal: true, ..GetDocument::default() })
+        .await
+    {
+        Ok(document) => document.make(),
+        Err(error) => return view.failed(&error),
+    };
+    let words = &view.words().settings;
+    let fields = html! {
+        dl.kv {
+            @for (field, value) in &document.fields {
+                dt { code { (field) } }
+                @match document.unopened.get(field) {
+                    Some(why) => dd lang="en" { span.s.wrap.warn { (why) } },
+                    None => dd { code.break { (text_of(value)) } },
+                }
+            }
+        }
+    };
+    let content = html! {
+        (crumbs(&view, &path))
+        header.head { h1 { (path) } div.acts { a.btn href=(page_of(&path)) { (words.to_form) } } }
+        div.stack { (panel(words.fields, &fields)) }
+    };
+    view.framed(&path, "settings", None, &content)
+}

@@ -1,0 +1,198 @@
+//! The fields of a document in a section, as its form shows them.
+
+use maud::{Markup, html};
+use peerage_api::settings::StampedDocument;
+use peerage_model::settings::{Help, Kind, Rule, Section, TYPE};
+use peerage_types::sealing::is_sealed;
+use peerage_types::values::{self, TypedError};
+use serde_json::Value;
+
+use super::page::coded;
+use super::value::{in_line, text_of};
+use super::view::View;
+use super::words::Language;
+
+/// What stands for the empty text in a form.
+const EMPTY: &str = "\"\"";
+
+/// How many characters of the state that fits are shown.
+const IN_FORCE_CHARS_MAX: usize = 4_000;
+
+/// Which fields a form offers.
+pub(super) struct Offer {
+    section: &'static Section,
+    rules: Vec<&'static Rule>,
+    /// Whether the type must be chosen first.
+    pub(super) lacks_type: bool,
+}
+
+impl Offer {
+    /// The fields that a document at this path may have, if it is in a section. `type_of` tells what its
+    /// field `type` says by now.
+    pub(super) fn of(path: &str, type_of: Option<&str>) -> Option<Self> {
+        let section = Section::of(path)?;
+        let of_type = type_of.and_then(|name| section.of_type(name));
+        let lacks_type = !section.types.is_empty() && type_of.is_none_or(str::is_empty);
+        let rules = if lacks_type { Vec::new() } else { section.rules(of_type).collect() };
+        Some(Self { section, rules, lacks_type })
+    }
+
+    /// The names of the fields, in the order of the form.
+    pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
+        let of_type = (!self.section.types.is_empty()).then_some(TYPE);
+        of_type.into_iter().chain(self.rules.iter().map(|rule| rule.name))
+    }
+
+    /// Whether a document must have the field.
+    pub(super) fn requires(&self, field: &str) -> bool {
+        (field == TYPE && !self.section.types.is_empty())
+            || self.rules.iter().any(|rule| rule.name == field && rule.required)
+    }
+
+    /// What the field is for, what it holds, and what holds where it is empty.
+    pub(super) fn help(&self, view: &View, field: &str) -> Markup {
+        let Some(rule) = self.rules.iter().find(|rule| rule.name == field) else {
+            return Markup::default();
+        };
+        let words = &view.words().settings;
+        html! {
+            p.help {
+                (coded(said(rule.help, view.language))) (words.stop)
+                @if let Some(default) = rule.default { " " ((words.default)(default)) }
+                @if rule.fixed { " " (words.fixed) }
+            }
+        }
+    }
+
+    /// The control in which the value of the field is chosen; `None` where it is typed.
+    pub(super) fn choices(
+        &self,
+        view: &View,
+        id: &str,
+        field: &str,
+        value: &str,
+    ) -> Option<Markup> {
+        let options: Vec<(&str, String)> = if field == TYPE && !self.section.types.is_empty() {
+            let types = self.section.types.iter();
+            types
+                .map(|one| (one.name, format!("{} ({})", said(one.help, view.language), one.name)))
+                .collect()
+        } else {
+            match self.rules.iter().find(|rule| rule.name == field)?.kind {
+                Kind::Choice(words) => {
+                    words.iter().map(|word| (*word, (*word).to_owned())).collect()
+                }
+                Kind::Switch => ["true", "false"].map(|word| (word, word.to_owned())).into(),
+                _ => return None,
+            }
+        };
+        let is_known = value.is_empty() || options.iter().any(|(name, _)| *name == value);
+        Some(html! {
+            select id=(id) name="value" {
+                option value="" selected[value.is_empty()] { "–" }
+                @if !is_known { option value=(value) selected { (value) } }
+                @for (name, label) in &options {
+                    option value=(name) selected[*name == value] { (label) }
+                }
+            }
+        })
+    }
+
+    /// Whether the field may have several lines.
+    pub(super) fn has_lines(&self, field: &str) -> bool {
+        let rule = self.rules.iter().find(|rule| rule.name == field);
+        rule.is_some_and(|rule| matches!(rule.kind, Kind::Text(form) if form.has_lines()))
+    }
+
+    /// A value that fits, to be shown where nothing is typed yet.
+    pub(super) fn example(&self, field: &str) -> String {
+        let rule = self.rules.iter().find(|rule| rule.name == field && !is_free(&rule.kind));
+        rule.map(|rule| text_in_form(&typed(&rule.kind.example()))).unwrap_or_default()
+    }
+}
+
+/// Whether any words fit, so that an example tells nothing.
+fn is_free(kind: &Kind) -> bool {
+    match kind {
+        Kind::Text(form) => form.fits("any words"),
+        Kind::List(each) | Kind::Named(each) => is_free(each),
+        _ => false,
+    }
+}
+
+fn typed(example: &str) -> Value {
+    serde_json::from_str(example).unwrap_or_else(|_| Value::String(example.to_owned()))
+}
+
+/// A help text in the reader's language.
+pub(super) fn said(help: Help, language: Language) -> &'static str {
+    match language {
+        Language::English => help.english,
+        Language::Chinese => help.chinese,
+    }
+}
+
+/// The value that a text in a form stands for: the text itself where the field holds one, and `""` for the
+/// empty text.
+pub(super) fn typed_in_form(path: &str, field: &str, text: &str) -> Result<Value, TypedError> {
+    let rule = Section::of(path).and_then(|section| section.rule(field));
+    match rule.map(|rule| rule.kind) {
+        Some(Kind::Text(_)) if text != EMPTY => Ok(text.into()),
+        _ => values::typed(text),
+    }
+}
+
+/// The text of a field in a form: that of a list of plain words without its brackets.
+pub(super) fn text_of_field(path: &str, field: &str, value: &Value) -> String {
+    let rule = Section::of(path).and_then(|section| section.rule(field));
+    match rule.map(|rule| rule.kind) {
+        // It stays unless somebody types another one.
+        _ if is_sealed(value) => String::new(),
+        Some(Kind::List(_)) => text_in_form(value),
+        Some(Kind::Text(_)) => match value {
+            Value::String(text) if !text.is_empty() && !text.contains('\r') => text.clone(),
+            value => text_of(value),
+        },
+        _ => text_of(value),
+    }
+}
+
+fn text_in_form(value: &Value) -> String {
+    let is_plain = |text: &str| {
+        let marks = [',', '"', '[', '{'];
+        !text.is_empty()
+            && text.trim() == text
+            && !text.contains(marks)
+            && text_of(&text.into()) == text
+    };
+    let words = value.as_array().map(|values| {
+        let words = values.iter().map(|value| value.as_str().filter(|text| is_plain(text)));
+        words.collect::<Option<Vec<_>>>()
+    });
+    match words {
+        Some(Some(words)) if !words.is_empty() => words.join(", "),
+        _ => text_of(value),
+    }
+}
+
+/// What does not fit in a document, and the latest state that does.
+pub(super) fn unfit(view: &View, document: Option<&StampedDocument>) -> Markup {
+    let words = &view.words().settings;
+    let Some(document) = document.filter(|document| !document.faults.is_empty()) else {
+        return Markup::default();
+    };
+    html! {
+        div.notice.warned {
+            i.g.conflict aria-hidden="true" {}
+            div {
+                p { (words.unfit) }
+                ul { @for fault in &document.faults { li { (fault) } } }
+                @match &document.in_force {
+                    Some(fields) if fields.is_empty() => { p { (words.nothing_in_force) } }
+                    Some(fields) => { p { (words.in_force) " " code.break { (in_line(fields, IN_FORCE_CHARS_MAX)) } } }
+                    None => {}
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! The page of the settings: which documents there are.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::extract::Query;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::secrets::{ExposedSecret, ListExposed, OF_USERS};
+use peerage_api::settings::{Conflict, Document, ListConflicts, ListDocuments};
+use peerage_api::text::url_encoded;
+use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::certs::{ACCOUNTS, AUTHORITY};
+use peerage_model::settings::SECTIONS;
+use peerage_server::api::Due;
+use serde::Deserialize;
+use tokio::task::yield_now;
+
+use super::datacenter::Tab;
+use super::filter::Filter;
+use super::page::{coded, field};
+use super::section::said;
+use super::value::in_line;
+use super::view::View;
+use super::{all_settings, backup};
+
+/// How many documents are shown at once.
+const SHOWN_MAX: usize = 500;
+
+/// How many characters of the fields of a document are shown.
+const FIELDS_CHARS_MAX: usize = 160;
+
+/// How many characters of the fields of a document are searched.
+const SEARCHED_CHARS_MAX: usize = 4000;
+
+/// What the URL says.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Wanted {
+    /// The filter.
+    q: String,
+    /// The section: what stands before the first `/`.
+    section: String,
+    /// A document to open.
+    path: Option<String>,
+}
+
+/// Where a document has its page.
+pub(super) fn page_of(path: &str) -> String {
+    format!("{}/{}", Tab::Settings.path(), url_encoded(path, true))
+}
+
+/// The way from the page of a document up.
+pub(super) fn crumbs(view: &View, path: &str) -> Markup {
+    let section = section(path);
+    html! {
+        p.crumb {
+            a href="/" { (view.datacenter()) }
+            a href=(Tab::Settings.path()) { (view.words().shell.settings) }
+            a href={ (Tab::Settings.path()) "?section=" (url_encoded(section, false)) } { (section) }
+        }
+    }
+}
+
+impl View {
+    /// The fields that are in conflict, as pairs of the path of the document and the field.
+    async fn conflicts(&self) -> impl Iterator<Item = (String, String)> {
+        let conflicts = self.ask(ListConflicts {}).await;
+        let conflicts = conflicts.into_iter().flatten().map(Due::make);
+        conflicts.map(|Conflict { path, field, .. }| (path, field))
+    }
+
+    /// The fields of a document that are in conflict.
+    pub(super) async fn contested(&self, path: &str) -> Vec<String> {
+        let conflicts = self.conflicts().await;
+        conflicts.filter(|(of, _)| of == path).map(|(_, field)| field).collect()
+    }
+}
+
+pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
+    if let Some(path) = wanted.path.as_deref().map(str::trim).filter(|path| !path.is_empty()) {
+        return Redirect::to(&page_of(path)).into_response();
+    }
+    let listed = view.ask(ListDocuments { full: true, ..ListDocuments::default() }).await;
+    let (documents, sight) = match listed.and_then(|list| Ok((list, view.sight()?))) {
+        Ok(found) => found,
+        Err(error) => return view.failed(&error),
+    };
+    let words = &view.words().settings;
+    let filter = Filter::read(&wanted.q, &[]);
+    let (mut sections, mut shown, mut all, mut fitting) = (BTreeMap::new(), Vec::new(), 0, 0);
+    // The documents are made one after the other, and few of them are kept.
+    for document in documents {
+        let document = document.make();
+        if !sight.shows(&document) {
+            continue;
+        }
+        all += 1;
+        let section = section(&document.path).to_owned();
+        let is_in = wanted.section.is_empty() || section == wanted.section;
+        *sections.entry(section).or_insert(0) += 1;
+        // Others get their turn, however much there is.
+        yield_now().await;
+        if is_in && fits(&filter, &document) {
+            fitting += 1;
+            if shown.len() < SHOWN_MAX {
+                shown.push(document);
+            }
+        }
+    }
+    let contested = view.conflicts().await.map(|(path, _)| path).collect();
+    let facts = html! { li { ((words.documents)(all)) } };
+    let content = html! {
+        @if all > 0 { (sub(&view, &wanted, &sections, all)) }
+        div.stack {
+            (exposed(&view).await)
+            section.panel {
+                @if all == 0 {
+                    div.nil {
+                        h2 { (words.none) }
+                        p { (words.none_how) }
+                        div.cmd { code { "peerage settings list" } }
+                    }
+                } @else {
+                    form.tools role="search" {
+                        input type="hidden" name="section" value=(wanted.section);
+                        div.query {
+                            input type="search" name="q" value=(wanted.q) placeholder=(words.filter)
+                                aria-label=(words.filter_label) spellcheck="false";
+                        }
+                        button.btn { (view.words().nodes.apply) }
+                        span role="status" { ((view.words().nodes.matching)(fitting, all)) }
+                    }
+                    @if shown.is_empty() { div.nil { h2 { (words.none_fits) } } }
+                    @else { (table(&view, &shown, &contested)) }
+                    @if fitting > shown.len() {
+                        div.foot { span.why { ((words.more)(fitting - shown.len())) } }
+                    }
+                }
+            }
+            (opening(&view))
+            (all_settings::panel(&view))
+            (backup::panel(&view))
+        }
+    };
+    view.tab(Tab::Settings, &facts, &content).await
+}
+
+/// The secrets that nodes know which are gone.
+async fn exposed(view: &View) -> Markup {
+    let words = &view.words().settings;
+    let exposed: Vec<ExposedSecret> = view.listed(ListExposed {}).await;
+    if exposed.is_empty() {
+        return Markup::default();
+    }
+    html! {
+        div.notice.warned {
+            i.g.warn aria-hidden="true" {}
+            div {
+                p { b { ((words.exposed)(exposed.len())) } " " (words.exposed_means) }
+                ul {
+                    @for ExposedSecret { path, field, known_to } in exposed.iter().take(SHOWN_MAX) {
+                        li {
+                            a href=(place_of(path)) { (path) } " " code { (field) } ": "
+                            @if known_to.is_empty() { (words.known_to_none) }
+                            @else { ((words.known_to)(&known_to.join(", "))) }
+                            @if let Some(remedy) = remedy(view, path, field) { (words.stop) " " (coded(&remedy)) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The command that replaces a key which nobody types.
+fn remedy(view: &View, path: &str, field: &str) -> Option<String> {
+    let words = &view.words().certs;
+    match path.strip_prefix(ACCOUNTS) {
+        Some(name) => (field == "key").then(|| (words.exposed_account)(name)),
+        None => (path == AUTHORITY).then(|| words.exposed_ca.to_owned()),
+    }
+}
+
+/// Where a secret can be set anew.
+fn place_of(path: &str) -> String {
+    match path.starts_with(OF_USERS) {
+        true => "/permissions".to_owned(),
+        false if path == AUTHORITY => "/ca".to_owned(),
+        false => page_of(path),
+    }
+}
+
+/// Whether a document fits a filter, by its path and the beginning of its fields.
+pub(super) fn fits(filter: &Filter<'_>, document: &Document) -> bool {
+    let text = || format!("{} {}", document.path, in_line(&document.fields, SEARCHED_CHARS_MAX));
+    filter.fits(text, |_| String::new())
+}
+
+/// What stands before the first `/` of a path.
+fn section(path: &str) -> &str {
+    path.split('/').next().unwrap_or(path)
+}
+
+fn sub(view: &View, wanted: &Wanted, sections: &BTreeMap<String, usize>, all: usize) -> Markup {
+    let words = &view.words().settings;
+    let current = |is: bool| is.then_some("page");
+    html! {
+        nav.sub aria-label=(view.words().shell.settings) {
+            a href=(Tab::Settings.path()) aria-current=[current(wanted.section.is_empty())] {
+                (words.everything) " " small { (all) }
+            }
+            @for (section, count) in sections.iter().take(24) {
+                a href={ (Tab::Settings.path()) "?section=" (url_encoded(section, false)) }
+                    aria-current=[current(*section == wanted.section)]
+                { (section) " " small { (count) } }
+            }
+        }
+    }
+}
+
+fn table(view: &View, documents: &[Document], contested: &BTreeSet<String>) -> Markup {
+    let words = &view.words().settings;
+    html! {
+        table.cards.rows {
+            thead { tr { th { (words.document) } th { (words.fields) } th { (words.changed) } } }
+            tbody data-calm {
+                @for document in documents {
+                    @let latest = document.meta.iter().flat_map(|meta| meta.values());
+                    @let latest = latest.max_by(|a, b| a.stamp.cmp(&b.stamp));
+                    tr data-key=(document.path) {
+                        td.lead-c {
+                            a href=(page_of(&document.path)) { b { (document.path) } }
+                            @if contested.contains(&document.path) { " " span.s.conflict { (words.in_conflict) } }
+                        }
+                        td.break data-th=(words.fields) {
+                            code data-mark { (in_line(&document.fields, FIELDS_CHARS_MAX)) }
+                        }
+                        td.soft data-th=(words.changed) {
+                            @if let Some(latest) = latest { ((words.by_on)(&latest.actor, &latest.writer)) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn opening(view: &View) -> Markup {
+    let words = &view.words().settings;
+    let path = html! {
+        input.mono #path name="path" required autocomplete="off" spellcheck="false" placeholder="storage/nas1";
+    };
+    html! {
+        form.panel action=(Tab::Settings.path()) {
+            header { h2 { (words.new) } }
+            @match view.may_not(Verb::modify(Area::Settings).on(Resource::Anywhere)) {
+                Some(why) => { div.body { (why) } }
+                None => {
+                    div.body {
+                        (field("path", words.path, words.new_help, &path))
+                        p.help { (words.sections) }
+                        ul.help {
+                            @for section in SECTIONS {
+                                @let single = section.id.is_none();
+                                li {
+                                    code { (section.name) @if !single { "/" } } " "
+                                    (said(section.help, view.language))
+                                }
+                            }
+                        }
+                    }
+                    div.foot { button.btn { (words.open) } }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! The page on which people sign in, by a link or by a password.
+
+use axum::extract::{Form, Query};
+use axum::http::StatusCode;
+use axum::http::header::SET_COOKIE;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::html;
+use peerage_model::access::TicketError;
+use peerage_server::http::{cookie, no_cookie};
+use peerage_services::access::{NotSignedIn, Stranger};
+use serde::Deserialize;
+
+use super::crest::crest;
+use super::other_eyes;
+use super::page::{Width, field, sentence};
+use super::view::View;
+
+/// How long the path may be to which somebody wanted to go, in bytes.
+const TO_BYTES_MAX: usize = 1024;
+
+/// Where somebody wanted to go.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Way {
+    to: Option<String>,
+}
+
+impl Way {
+    pub(super) fn to(to: Option<String>) -> Self {
+        Self { to }
+    }
+
+    /// A page of this node; what leads elsewhere is not followed.
+    pub(super) fn path(&self) -> &str {
+        let to = self.to.as_deref().unwrap_or("/");
+        // Browsers leave tabs and line breaks out, and take a backslash for a slash.
+        let is_here = to.len() <= TO_BYTES_MAX
+            && to.starts_with('/')
+            && !to.starts_with("//")
+            && to.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
+        if is_here { to } else { "/" }
+    }
+}
+
+/// What the forms send.
+#[derive(Deserialize)]
+#[serde(default)]
+#[derive(Default)]
+pub(super) struct Sent {
+    link: Option<String>,
+    name: Option<String>,
+    password: Option<String>,
+    code: Option<String>,
+    to: Option<String>,
+}
+
+pub(super) async fn show(view: View, Query(way): Query<Way>) -> Response {
+    match &view.asking.who {
+        Ok(_) if way.to.is_some() => Redirect::to(way.path()).into_response(),
+        // Whoever is signed in may open a sign-in link, to go on as another user.
+        Ok(_) | Err(Stranger::Silent) => form(&view, &way, "", None),
+        Err(Stranger::Refused(why)) => form(&view, &way, "", Some(why)),
+    }
+}
+
+pub(super) async fn sign_in(view: View, Form(sent): Form<Sent>) -> Response {
+    let way = Way { to: sent.to };
+    // A process on the socket is known already, and has no browser that keeps a ticket.
+    let Some(from) = &view.asking.from else { return Redirect::to(way.path()).into_response() };
+    let given = |text: Option<String>| text.filter(|text| !text.is_empty());
+    let typed = sent.name.clone().unwrap_or_default();
+    let signed_in = match (given(sent.link), given(sent.name), given(sent.password)) {
+        (Some(link), _, _) => {
+            // People paste the whole link.
+            let secret = link.rsplit('#').next().unwrap_or_default();
+            view.agent.sign_in().by_link(secret, from)
+        }
+        (None, Some(name), Some(password)) => {
+            let code = given(sent.code);
+            view.agent.sign_in().by_password(&name, password, code.as_deref(), from).await
+        }
+        _ => return form(&view, &way, &typed, None),
+    };
+    match signed_in {
+        Ok(signed_in) => {
+            // 303: the browser looks at the page, and sends the form no second time.
+            let mut response = Redirect::to(way.path()).into_response();
+            response.headers_mut().append(SET_COOKIE, cookie(&signed_in));
+            response
+                .headers_mut()
+                .extend(other_eyes::cookie("").map(|cookie| (SET_COOKIE, cookie)));
+            response
+        }
+        Err(why) => {
+            let mut response = form(&view, &way, &typed, Some(&why));
+            *response.status_mut() = match why {
+                NotSignedIn::TooMany(_) => StatusCode::TOO_MANY_REQUESTS,
+                NotSignedIn::Crowded(_) => StatusCode::SERVICE_UNAVAILABLE,
+                _ => StatusCode::UNAUTHORIZED,
+            };
+            response
+        }
+    }
+}
+
+pub(super) async fn sign_out(view: View) -> Response {
+    if let Some(caller) = view.really.as_ref().or(view.asking.who.as_ref().ok()) {
+        view.agent.sign_out(caller).await;
+    }
+    let mut response = Redirect::to("/sign-in").into_response();
+    response.headers_mut().append(SET_COOKIE, no_cookie());
+    response.headers_mut().extend(other_eyes::cookie("").map(|cookie| (SET_COOKIE, cookie)));
+    response
+}
+
+fn form(view: &View, way: &Way, typed: &str, why_not: Option<&NotSignedIn>) -> Response {
+    let words = &view.words().sign_in;
+    let (node, datacenter) = view.agent.names();
+    let is_alone = datacenter.is_none();
+    let to = || html! { input type="hidden" name="to" value=(way.path()); };
+    let name = html! { input #name name="name" value=(typed) required autocomplete="username"; };
+    let password = html! {
+        input #password name="password" type="password" required autocomplete="current-password";
+    };
+    // A recovery code has letters.
+    let code =
+        html! { input.mono #code name="code" autocomplete="one-time-code" spellcheck="false"; };
+    let link = html! {
+        input.mono #link name="link" required autocomplete="off" spellcheck="false";
+    };
+    let content = html! {
+        div.stack {
+            header.head {
+                (crest(&view.agent.id(), true))
+                div {
+                    h1 { (words.title) }
+                    p.soft { (datacenter.unwrap_or_default()) " " ((words.on)(&node)) }
+                }
+            }
+            @match why_not {
+                // Nothing went wrong: the node has left, or joined.
+                Some(NotSignedIn::Ticket(TicketError::Elsewhere)) => {
+                    div.notice { i.g.info aria-hidden="true" {} div { p { (words.elsewhere) } } }
+                }
+                Some(why) => {
+                    div.notice.bad role="alert" {
+                        i.g.fail aria-hidden="true" {}
+                        div lang="en" { p { (sentence(&why.to_string())) } }
+                    }
+                }
+                None => {}
+            }
+            @if let Ok(caller) = &view.asking.who {
+                div.notice {
+                    i.g.info aria-hidden="true" {}
+                    div {
+                        p { ((words.already)(&caller.to_string())) }
+                        p { a href="/" { (words.to_summary) } }
+                    }
+                }
+            }
+            // A node that stands alone has no users, and so no passwords. Whether a Data Center has some is
+            // not told to strangers.
+            @if !is_alone {
+                form.panel method="post" action="/sign-in" {
+                    div.body.fields {
+                        (to())
+                        (field("name", words.user, "", &name))
+                        (field("password", words.password, "", &password))
+                        (field("code", words.code, words.code_help, &code))
+                        button.btn.primary { (words.title) }
+                    }
+                }
+            }
+            form.panel method="post" action="/sign-in" {
+                @if !is_alone { header { h2 { (words.without) } } }
+                div.body {
+                    (to())
+                    p.soft { (if is_alone { words.run_alone } else { words.run_this }) }
+                    div.cmd { code { "peerage ui" } }
+                    (field("link", words.link, words.link_help, &link))
+                    button.btn.(if is_alone { "primary" } else { "" }) { (words.by_link) }
+                }
+            }
+        }
+    };
+    view.page(words.title, Width::Narrow, &content)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{TO_BYTES_MAX, Way};
+
+    #[test]
+    fn no_page_of_another_host_is_gone_to() {
+        let way = |to: &str| Way { to: Some(to.into()) }.path().to_owned();
+        assert_eq!(way("/nodes/pve-1?x=%20"), "/nodes/pve-1?x=%20");
+        assert_eq!(way(&format!("/{}", "x".repeat(TO_BYTES_MAX))), "/");
+        for evil in [
+            "//evil.example",
+            "/\\evil.example",
+            "/\t/evil.example",
+            "https://evil.example",
+            "/\n/e",
+        ] {
+            assert_eq!(way(evil), "/", "{evil:?}");
+        }
+    }
+}

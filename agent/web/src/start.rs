@@ -1,0 +1,129 @@
+//! The first page of a node that stands alone: it founds a Data Center, or joins one.
+
+use axum::extract::Form;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::ApiError;
+use peerage_api::node::{Create, GetStatus, Status};
+use serde::Deserialize;
+
+use super::crest::crest;
+use super::identity;
+use super::page::{Width, amiss, answering, coded, field, notices, panel, short, wrong};
+use super::view::View;
+
+/// What was typed into the forms of the first page.
+#[derive(Default)]
+pub(super) struct Typed<'t> {
+    pub(super) name: &'t str,
+    pub(super) token: &'t str,
+    /// Why the Join Information cannot be read, in the reader's language.
+    pub(super) mistake: Option<&'t str>,
+}
+
+/// The first page, with what went wrong before.
+pub(super) async fn show(view: &View, typed: Typed<'_>, error: Option<&ApiError>) -> Response {
+    if let (Some(error), (_, Some(_))) = (error, view.agent.names()) {
+        // Meanwhile the node has become a member.
+        return view.failed(error);
+    }
+    let status = match view.ask(GetStatus {}).await {
+        Ok(status) => status,
+        Err(error) => return view.failed(&error),
+    };
+    let words = &view.words().start;
+    let content = html! {
+        header.head {
+            (crest(&status.node.id, true))
+            div { h1 { ((words.alone)(&status.node.name)) } p.lead { (words.lead) } }
+        }
+        div.stack {
+            @match (typed.mistake, error) {
+                (Some(mistake), _) => (amiss(mistake)),
+                (None, Some(error)) => (wrong(error)),
+                (None, None) => {}
+            }
+            @if !status.notices.is_empty() {
+                section.panel {
+                    header { h2 { (view.words().summary.needs_you) } }
+                    ul.todo { (notices(&status.notices)) }
+                    // Its key was put out for good, or is that of another host.
+                    @if matches!(&*status.node.state, "removed" | "refused") {
+                        div.foot {
+                            a.btn href=(identity::PATH) { (words.new_identity) }
+                            span.why { (words.why_new_identity) }
+                        }
+                    }
+                }
+            }
+            div.two-ways { (creating(view, typed.name)) (joining(view, typed.token)) }
+            (panel(words.this_host, &this_host(view, &status)))
+        }
+    };
+    answering(error, view.page(words.title, Width::Wide, &content))
+}
+
+fn creating(view: &View, typed: &str) -> Markup {
+    let words = &view.words().start;
+    let name = html! {
+        input #name name="name" value=(typed) required maxlength="64" autocomplete="off";
+    };
+    html! {
+        form.panel method="post" action="/create" {
+            header { h2 { (words.create) } }
+            div.body {
+                p.soft { (words.for_first) }
+                (field("name", words.name, words.name_help, &name))
+                ul.dots.small { li { (words.no_quorum) } li { (words.no_role) } }
+                p.soft.small { (coded(words.from_backup)) }
+            }
+            div.foot { button.btn.primary { (words.create_it) } }
+        }
+    }
+}
+
+fn joining(view: &View, typed: &str) -> Markup {
+    let words = &view.words().start;
+    let token = html! {
+        textarea #token name="token" rows="4" required spellcheck="false" autocomplete="off" data-sends {
+            (typed)
+        }
+    };
+    html! {
+        form.panel method="post" action="/join" {
+            header { h2 { (words.join) } }
+            div.body {
+                p.soft { (words.for_others) }
+                (field("token", words.information, words.where_from, &token))
+            }
+            div.foot { button.btn.primary { (words.read_it) } span.why { (words.next) } }
+        }
+    }
+}
+
+fn this_host(view: &View, status: &Status) -> Markup {
+    let words = &view.words().start;
+    html! {
+        dl.kv {
+            dt { (words.host_name) } dd { (status.node.name) }
+            dt { (words.reached_at) }
+            dd { @for address in &status.addresses { code { (address) } " " } }
+            dt { (words.agent) }
+            dd { "peerage " (status.version) ", " code { (short(&status.node.id)) } }
+        }
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct Founding {
+    name: String,
+}
+
+pub(super) async fn create(view: View, Form(founding): Form<Founding>) -> Response {
+    match view.ask(Create { name: founding.name.clone() }).await {
+        Ok(_) => Redirect::to("/").into_response(),
+        Err(error) => {
+            show(&view, Typed { name: &founding.name, ..Typed::default() }, Some(&error)).await
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! The first page of a member: what needs somebody, then how everything is.
+
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::certs::ListCerts;
+use peerage_api::events::Event;
+use peerage_api::guests::Summary;
+use peerage_api::members::{ListMembers, MemberState};
+use peerage_api::node::Status;
+use peerage_api::text::url_encoded;
+use peerage_types::notice::NoticeKind;
+
+use super::certs::Inbox;
+use super::datacenter::{Tab, clock};
+use super::page::{coded, notices, panel, sentence, short};
+use super::start::Typed;
+use super::state::{class, glyph};
+use super::view::View;
+
+/// How many of the latest events are shown.
+const EVENTS_MAX: usize = 8;
+
+/// The first page, of a node that stands alone or of a member.
+pub(super) async fn show(view: View) -> Response {
+    if view.agent.names().1.is_none() {
+        return super::start::show(&view, Typed::default(), None).await;
+    }
+    // Whoever may not look at this node still sees the members that it may look at.
+    if view.members().is_empty()
+        && let Err(error) = view.ask(ListMembers {}).await
+    {
+        // Whoever may look at settings alone begins there.
+        return match view.tabs().next() {
+            Some(tab) => Redirect::to(tab.path()).into_response(),
+            None => view.failed(&error),
+        };
+    }
+    let status = view.status().await;
+    let certs = Inbox::of(&view, &view.listed(ListCerts {}).await).await;
+    let words = &view.words().summary;
+    let facts = html! {
+        li { ((words.nodes)(view.current().count())) }
+        @if let Some(known) = status.and_then(|status| status.datacenter.as_ref()) {
+            li { (words.id) " " code { (short(&known.id)) } }
+        }
+    };
+    let content = html! {
+        div.grid.even {
+            (needs(&view, status, &certs))
+            (nodes(&view))
+            (settings(&view, status))
+            (guests(&view))
+            (events(&view))
+        }
+    };
+    view.tab(Tab::Summary, &facts, &content).await
+}
+
+/// Whatever asks for somebody: notices of this node and of others, members that do not answer,
+/// certificates, conflicts.
+fn needs(view: &View, status: Option<&Status>, certs: &Inbox) -> Markup {
+    let words = &view.words().summary;
+    // The inbox tells of a certificate once, where each of its nodes has a notice.
+    let is_news = |kind: &str| certs.count == 0 || kind != NoticeKind::Certificates.word();
+    let mut told_here = status.map(|status| status.notices.clone()).unwrap_or_default();
+    told_here.retain(|notice| notice.kind.as_deref().is_none_or(is_news));
+    let conflicts = status.map_or(0, |status| status.settings.conflicts);
+    let silent: Vec<_> = view
+        .current()
+        .filter(|m| m.state != MemberState::Alive && m.maintenance.is_none())
+        .collect();
+    // Whoever may not look at this node still sees what it tells the others.
+    let told = view.current().filter(|member| !member.is_self || status.is_none());
+    let told = told.flat_map(|m| m.notices.iter().map(move |told| (m, told)));
+    let told: Vec<_> = told.filter(|(_, told)| is_news(&told.kind)).collect();
+    let unaccepted: Vec<_> = view.current().filter(|member| !member.accepted).collect();
+    let count = told_here.len() + silent.len() + told.len() + unaccepted.len() + certs.count;
+    if count == 0 && conflicts == 0 {
+        if view.current().count() == 1 {
+            return panel(words.first_steps, &html! { p.soft { (words.first_steps_how) } });
+        }
+        return panel(words.needs_you, &html! { p.soft { (words.nothing) } });
+    }
+    let look = |name: &str| {
+        html! {
+            div.acts { a.btn.s-btn href={ "/nodes/" (name) } { ((words.look_at)(name)) } }
+        }
+    };
+    html! {
+        section.panel {
+            header { h2 { (words.needs_you) } span.n.bad { (count + usize::from(conflicts > 0)) } }
+            ul.todo {
+                (notices(&told_here))
+                @for member in silent {
+                    li data-key=(member.id) {
+                        (glyph(&member.state))
+                        div {
+                            p.say {
+                                ((words.is_down)(&member.name, view.state_word(&member.state)))
+                                @if let Some(seen_s) = member.seen_s {
+                                    (words.last_heard) (view.age(seen_s)) (view.words().shell.ago)
+                                }
+                            }
+                            @if let Some(message) = &member.message {
+                                p lang="en" { (coded(&sentence(message))) }
+                            }
+                        }
+                        (look(&member.name))
+                    }
+                }
+                @for (member, told) in told {
+                    li {
+                        i.g.warn aria-hidden="true" {}
+                        div { p.say { (member.name) } p lang="en" { (coded(&sentence(&told.message))) } }
+                        (look(&member.name))
+                    }
+                }
+                @for member in unaccepted {
+                    li {
+                        i.g.warn aria-hidden="true" {}
+                        div {
+                            p.say { (member.name) }
+                            p lang="en" { (coded(member.unaccepted.as_deref().unwrap_or_default())) }
+                        }
+                        (look(&member.name))
+                    }
+                }
+                (certs.items)
+                @if conflicts > 0 {
+                    li {
+                        i.g.conflict aria-hidden="true" {}
+                        div { p.say { ((words.conflicts)(conflicts)) } p { (words.one_shows) } }
+                        div.acts { a.btn.s-btn href=(Tab::Conflicts.path()) { (words.settle) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn nodes(view: &View) -> Markup {
+    let words = &view.words().summary;
+    let mut names = view.current().map(|member| &member.name);
+    let counts = [MemberState::Alive, MemberState::Suspect, MemberState::Down];
+    html! {
+        section.panel.w7 {
+            header { h2 { (words.nodes_panel) } a href=(Tab::Reachability.path()) { (words.who_reaches) } }
+            div.body {
+                div {
+                    (view.roll())
+                    @if let (Some(first), Some(last)) = (names.next(), names.last()) {
+                        p.ends { span { (first) } span { (last) } }
+                    }
+                }
+                ul.count {
+                    @for state in counts {
+                        @let count = view.current().filter(|member| member.state == state).count();
+                        @if count > 0 {
+                            li {
+                                a href={ (Tab::Nodes.path()) "?q=state:" (state.word()) } {
+                                    span.s.(class(&state)) { b { (count) } " " (view.state_word(&state)) }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The guests in numbers, as the nodes that answer say in their vitals.
+fn guests(view: &View) -> Markup {
+    let words = &view.words().guests;
+    let told =
+        || view.current().filter(|it| it.state == MemberState::Alive).filter_map(|it| it.guests);
+    let sum = |of: fn(Summary) -> u32| told().map(of).sum::<u32>() as usize;
+    let (vms, containers, crashed) =
+        (sum(|it| it.vms), sum(|it| it.containers), sum(|it| it.crashed));
+    html! {
+        @if told().next().is_some() && view.tabs().any(|tab| tab == Tab::Guests) {
+            section.panel {
+                header { h2 { (words.guests) } a href=(Tab::Guests.path()) { ((words.count)(vms + containers)) } }
+                div.body {
+                    ul.count {
+                        li { a href="/guests?q=state:running" { span.s.running { b { (sum(|it| it.running)) } " " (words.running) } } }
+                        @if crashed > 0 {
+                            li { a href="/guests?q=state:crashed" { span.s.crashed { b { (crashed) } " " (words.crashed) } } }
+                        }
+                        li.soft { ((words.kinds)(vms, containers)) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn settings(view: &View, status: Option<&Status>) -> Markup {
+    let words = &view.words().summary;
+    html! {
+        section.panel.w5 {
+            header {
+                h2 { (words.settings_panel) }
+                @if let Some(status) = status {
+                    a href=(Tab::Settings.path()) { ((words.documents)(status.settings.documents)) }
+                }
+            }
+            div.body { (view.receipt()) }
+        }
+    }
+}
+
+fn events(view: &View) -> Markup {
+    let words = &view.words().summary;
+    let caller = view.asking.who.as_ref().ok();
+    let latest =
+        caller.and_then(|caller| view.agent.latest_events(caller, EVENTS_MAX, |_| true).ok());
+    let Some(latest) = latest else { return Markup::default() };
+    html! {
+        section.panel {
+            header {
+                h2 { (words.events_panel) }
+                span.age { "UTC" }
+                a href=(Tab::Events.path()) { (words.all_events) }
+            }
+            ul.ev lang="en" { @for event in &latest { (happened(event)) } }
+        }
+    }
+}
+
+/// An event in one line.
+pub(super) fn happened(event: &Event) -> Markup {
+    html! {
+        li data-key=(event.id) {
+            time datetime=(event.at) { (clock(&event.at)) }
+            i.g.(shape(event)) role="img" aria-label=(event.kind) {}
+            @match &event.node {
+                Some(node) => { a href={ "/nodes/" (node) } { (node) } }
+                None => { span {} }
+            }
+            p {
+                // Of a document that was removed, the history is all that is left.
+                @match event.data["path"].as_str() {
+                    Some(path) => a href={ "/history/" (url_encoded(path, true)) } { (coded(&event.message)) },
+                    None => (coded(&event.message)),
+                }
+            }
+        }
+    }
+}
+
+/// The shape of an event, by its kind.
+fn shape(event: &Event) -> &'static str {
+    match &*event.kind {
+        "alive" => "alive",
+        "suspect" => "suspect",
+        "down" | "stopped" => "down",
+        "left" => "left",
+        "removed" => "removed",
+        "settings" | "joined" | "created" | "accepted" | "renamed" | "backup" | "restored" => {
+            "pass"
+        }
+        "guest" | "guest-power"
+            if event.data["state"] == "crashed" || event.data["step"] == "failed" =>
+        {
+            "warn"
+        }
+        "access" | "signed-in" | "certificate" | "guest" | "guest-power" | "maintenance" => "info",
+        "sign-in-failed" => "refuses",
+        _ if event.data["notice"] == "ends" => "pass",
+        _ => "warn",
+    }
+}

@@ -1,0 +1,173 @@
+//! The tree at the side of the pages: the Data Center, its nodes, and their guests.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maud::{Markup, html};
+use peerage_api::guests::{Branch, Guest};
+use peerage_api::members::{Member, MemberState};
+use peerage_api::target::Target;
+
+use super::crest::drawing;
+use super::state::{class, glyph, guest_class, page_of_guest};
+use super::view::View;
+
+/// From how many members on, runs of those that are well are folded, and only the node of the page shows its guests.
+const FOLDED_FROM: usize = 24;
+
+/// The shortest run that is folded.
+const RUN_MIN: usize = 4;
+
+/// Up to how many guests all nodes show theirs, and how many one node shows.
+const OPEN_MAX: usize = 100;
+const GUESTS_MAX: usize = 30;
+
+/// A part of the tree.
+enum Part<'m> {
+    /// One member.
+    Leaf(&'m Member),
+    /// Members that are well, side by side.
+    Run(&'m [&'m Member]),
+}
+
+/// What the tree of one page is drawn of.
+struct Tree<'t> {
+    view: &'t View,
+    /// The id of the member that the page is about.
+    current: Option<&'t str>,
+    /// The guests of the nodes that show theirs, by the id of the node.
+    open: BTreeMap<&'t str, &'t [Guest]>,
+}
+
+impl View {
+    /// The tree; `current` is the id of the member that the page is about.
+    pub(super) fn tree(&self, current: Option<&str>) -> Markup {
+        let (words, count) = (&self.words().shell, self.current().count());
+        let branches = self.branches.get_or_init(|| self.glance(current, count));
+        let is_small = count <= FOLDED_FROM
+            && branches.iter().map(|it| it.guests.len()).sum::<usize>() <= OPEN_MAX;
+        let open = branches.iter().filter(|branch| is_small || current == Some(&branch.id));
+        let open = open.filter(|branch| self.current().any(|member| member.id == branch.id));
+        let tree = Tree {
+            view: self,
+            current,
+            open: open.map(|it| (it.id.as_str(), &it.guests[..])).collect(),
+        };
+        let shown = tree.open.values().flat_map(|guests| guests.iter().take(GUESTS_MAX));
+        let inside: BTreeSet<&str> = shown.filter_map(|guest| guest.member.as_deref()).collect();
+        let members: Vec<&Member> =
+            self.current().filter(|member| !inside.contains(&*member.name)).collect();
+        let well = |member: &Member| {
+            member.state == MemberState::Alive
+                && member.maintenance.is_none()
+                && current != Some(&member.id)
+        };
+        html! {
+            nav.tree #tree popover aria-label=(words.tree) {
+                input.js-only type="search" placeholder=(words.filter_tree)
+                    aria-label=(words.filter_tree) data-filters="branches";
+                ul {
+                    li {
+                        a href="/" aria-current=[current.is_none().then_some("page")] {
+                            (drawing("mark", "mark"))
+                            span { (self.datacenter()) }
+                            small { (count) }
+                        }
+                        ul #branches {
+                            @for part in parts(&members, well) {
+                                @match part {
+                                    Part::Leaf(member) => (tree.node(member)),
+                                    Part::Run(run) => {
+                                        li.fold data-key={ "run-" (run[0].id) } {
+                                            details {
+                                                summary {
+                                                    (glyph(&MemberState::Alive))
+                                                    span { (run[0].name) " – " (run[run.len() - 1].name) }
+                                                    small { ((words.alive_more)(run.len())) }
+                                                }
+                                                ul { @for member in run { (tree.node(member)) } }
+                                            }
+                                        }
+                                    }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// The guests that the tree may show, as far as they are known now. No page waits for them.
+    fn glance(&self, current: Option<&str>, members: usize) -> Vec<Branch> {
+        let target = match current {
+            _ if members <= FOLDED_FROM => Some(Target::default()),
+            current => current.and_then(|id| Target::of_guests(&format!("node:{id}")).ok()),
+        };
+        let asked = self.asking.who.as_ref().ok().zip(target);
+        asked.map(|(caller, target)| self.agent.tree_now(caller, &target)).unwrap_or_default()
+    }
+}
+
+impl Tree<'_> {
+    fn node(&self, member: &Member) -> Markup {
+        let (view, guests) = (self.view, self.open.get(&*member.id).copied().unwrap_or_default());
+        let is_here = self.current == Some(&member.id) && !view.here.starts_with("/guests/");
+        html! {
+            li data-key=(member.id) {
+                a href={ "/nodes/" (member.id) } aria-current=[is_here.then_some("page")] {
+                    i.g.(class(&member.state)) role="img" aria-label=(view.state_word(&member.state)) {}
+                    span { (member.name) }
+                    @if member.maintenance.is_some() {
+                        small { (view.words().guests.maintenance) }
+                    } @else if member.state != MemberState::Alive {
+                        small.(if member.state == MemberState::Down { "bad-t" } else { "warn-t" }) {
+                            (view.state_word(&member.state))
+                        }
+                    } @else if let Some(summary) = member.guests.filter(|_| guests.is_empty()) {
+                        small title=(view.words().guests.guests) { (summary.vms + summary.containers) }
+                    }
+                }
+                @if !guests.is_empty() {
+                    ul.guests {
+                        @for guest in guests.iter().take(GUESTS_MAX) { (self.guest(guest)) }
+                        @if guests.len() > GUESTS_MAX {
+                            li { a.soft href={ "/guests?q=node:" (member.name) } { ((view.words().guests.more)(guests.len() - GUESTS_MAX)) } }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn guest(&self, guest: &Guest) -> Markup {
+        let (view, page) = (self.view, page_of_guest(guest));
+        html! {
+            li data-key=(page) {
+                a href=(page) aria-current=[(view.here == page).then_some("page")] {
+                    i.g.(if guest.age_s.is_some() { "stale" } else { guest_class(guest.state) }) role="img" aria-label=(view.guest_state_word(guest.state)) {}
+                    span { (guest.name) }
+                    small { @match guest.age_s { Some(age_s) => { (view.age(age_s)) (view.words().shell.ago) } None => (guest.engine) } }
+                }
+                @if let Some(inside) = view.current().find(|member| Some(&member.name) == guest.member.as_ref()) {
+                    ul.inside { (self.node(inside)) }
+                }
+            }
+        }
+    }
+}
+
+/// The members of the tree, where runs of those that are well are folded if there are many.
+fn parts<'m>(members: &'m [&'m Member], well: impl Fn(&Member) -> bool) -> Vec<Part<'m>> {
+    if members.len() <= FOLDED_FROM {
+        return members.iter().map(|member| Part::Leaf(member)).collect();
+    }
+    let runs = members.chunk_by(|a, b| well(a) && well(b));
+    let mut parts = Vec::new();
+    for run in runs {
+        match run.len() {
+            RUN_MIN.. => parts.push(Part::Run(run)),
+            _ => parts.extend(run.iter().map(|member| Part::Leaf(member))),
+        }
+    }
+    parts
+}

@@ -1,0 +1,70 @@
+//! Values of fields as people read and type them.
+
+use peerage_api::settings::Fields;
+use peerage_api::values;
+use peerage_types::sealing::is_sealed;
+use serde_json::Value;
+
+/// What stands for a secret.
+pub(super) const HIDDEN: &str = "••••••";
+
+/// The text that reads back as this value: a text without quotes, where it would not be read as something
+/// else, and JSON otherwise.
+pub(super) fn text_of(value: &Value) -> String {
+    let reads_back = |text: &str| {
+        // A browser sends every line break as CR LF.
+        let is_plain = !text.is_empty() && !text.contains('\r');
+        is_plain && values::typed(text).is_ok_and(|read| read.as_str() == Some(text))
+    };
+    match value {
+        secret if is_sealed(secret) => HIDDEN.to_owned(),
+        Value::String(text) if reads_back(text) => text.clone(),
+        other => other.to_string(),
+    }
+}
+
+/// The beginning of these fields in one line, of about `most` characters.
+pub(super) fn in_line(fields: &Fields, most: usize) -> String {
+    let mut line = String::new();
+    for (field, value) in fields {
+        if line.len() >= most {
+            line.push_str(" …");
+            break;
+        }
+        let space = if line.is_empty() { "" } else { " " };
+        line += &format!("{space}{field}={}", cut(&text_of(value), most));
+    }
+    line
+}
+
+/// The beginning of a text, if it is long.
+pub(super) fn cut(text: &str, most: usize) -> String {
+    match text.char_indices().nth(most) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn what_is_shown_in_a_form_reads_back() {
+        for value in [
+            json!("text"),
+            json!("two\nlines"),
+            json!("with\r\nreturns"),
+            json!(""),
+            json!("3"),
+            json!(3),
+            json!(true),
+            json!("[1"),
+            json!({"a": [1, "b"]}),
+        ] {
+            assert_eq!(values::typed(&text_of(&value)).unwrap(), value);
+        }
+    }
+}

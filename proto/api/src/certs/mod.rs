@@ -1,0 +1,36 @@
+//! Certificates: accounts, plugins, orders, and the Data Center's own CA.
+
+mod accounts;
+mod ca;
+mod orders;
+mod plugins;
+mod report;
+mod standing;
+
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub use accounts::{
+    AccountState, AcmeAccount, AddAccount, DeactivateAccount, GetAccount, ListAccounts,
+    RemoveAccount, RolloverAccount, UpdateAccount,
+};
+pub use ca::{Ca, CaRoot, GetCa, InitCa, RotateCa};
+pub use orders::{
+    GetCert, ImportCert, ListCerts, OrderCert, PlanCert, RemoveCert, RevocationReason, RevokeCert,
+    SetCert,
+};
+pub use peerage_model::certs::{Cost, DIRECTORIES, Finding, Leaf, Limit, Plan, Step};
+pub use plugins::{AcmePlugin, ListPlugins, PluginTest, RemovePlugin, SetPlugin, TestPlugin};
+pub use standing::{Cert, CertInstance, CertState, Deployment};
+
+/// How long an operation may take that waits for a CA or for DNS.
+pub const CA_PATIENCE: Duration = Duration::from_secs(180);
+
+/// An account, a plugin or a certificate that was removed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Dropped {
+    /// Its name.
+    pub name: String,
+}

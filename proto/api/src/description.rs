@@ -1,0 +1,299 @@
+//! The operations in words and schemas, for people and for programs.
+//!
+//! All of it is read off the types by which an agent is asked, and off their doc comments. So a
+//! description cannot differ from what the agent takes and answers.
+
+use peerage_model::access::Verb;
+use schemars::SchemaGenerator;
+use schemars::generate::SchemaSettings;
+use serde_json::{Map, Value};
+
+use super::events::Gap;
+use super::{
+    ApiError, ErrorCode, IF_MATCH, Kind, Method, Operation, Outline, Place, ROOT, Shape, operations,
+};
+
+/// Where the schemas of answers refer to each other, in an OpenAPI document.
+const SCHEMAS: &str = "/components/schemas";
+
+/// All operations, with the schemas that their answers refer to.
+#[derive(Debug)]
+pub struct Descriptions {
+    /// The operations, in the order of their table.
+    pub operations: Vec<Description>,
+    /// The schemas of the types in the answers, by name.
+    pub schemas: Map<String, Value>,
+}
+
+/// One operation.
+#[derive(Debug)]
+pub struct Description {
+    /// Its name, such as `ListMembers`.
+    pub name: String,
+    /// Its method.
+    pub method: Method,
+    /// Its path from the root, with `{field}` for each field in it.
+    pub path: String,
+    /// The verb that the caller must have.
+    pub verb: Verb,
+    /// What it does, in one sentence.
+    pub summary: String,
+    /// What it does, in full.
+    pub text: String,
+    /// What it takes: first what stands in the URL, last what stands in the body.
+    pub fields: Vec<Field>,
+    /// How it answers.
+    pub kind: Kind,
+    /// The schema of what it answers; of a stream, that of one item.
+    pub output: Value,
+    /// Whether its answer may be that the change is still on its way to other nodes (HTTP 202).
+    pub may_be_on_its_way: bool,
+    /// Whether its answer has a stamp (HTTP header `ETag`).
+    pub has_stamp: bool,
+}
+
+/// A field of a request.
+#[derive(Debug)]
+pub struct Field {
+    /// Its name.
+    pub name: String,
+    /// Where it travels.
+    pub place: Place,
+    /// Whether it must be given.
+    pub is_required: bool,
+    /// What it is for.
+    pub text: String,
+    /// Its schema, without the text.
+    pub schema: Value,
+}
+
+impl Descriptions {
+    /// Describes all operations.
+    pub fn new() -> Self {
+        let mut schemas = SchemaSettings::draft2020_12()
+            .with(|settings| {
+                settings.definitions_path = SCHEMAS.into();
+                settings.meta_schema = None;
+            })
+            .for_serialize()
+            .into_generator();
+        let mut described = Vec::new();
+        macro_rules! each {
+            ($($operation:ty),*) => { $(described.push(Description::of::<$operation>(&mut schemas));)* };
+        }
+        operations!(each);
+        // What every operation may answer, and what every stream may tell.
+        schemas.subschema_for::<ApiError>();
+        schemas.subschema_for::<Gap>();
+        let mut schemas = schemas.take_definitions(true);
+        schemas.values_mut().for_each(in_plain_words);
+        Self { operations: described, schemas }
+    }
+}
+
+impl Default for Descriptions {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Description {
+    fn of<O: Operation>(schemas: &mut SchemaGenerator) -> Self {
+        let request = taken::<O>();
+        let text = text_of(&request);
+        Self {
+            name: O::schema_name().into_owned(),
+            method: O::METHOD,
+            path: format!("{ROOT}{}", O::PATH).replace("{*", "{"),
+            verb: O::VERB,
+            summary: first_sentence(&text).to_owned(),
+            text,
+            fields: fields(&request, |name| Outline::of::<O>().place(name)),
+            kind: O::Answer::KIND,
+            output: schemas.subschema_for::<<O::Answer as Shape>::Output>().to_value(),
+            may_be_on_its_way: O::IS_ON_ITS_WAY.is_some(),
+            has_stamp: O::STAMP.is_some(),
+        }
+    }
+
+    /// The kinds of failure that an agent may answer with.
+    pub fn errors(&self) -> Vec<ErrorCode> {
+        let is_conditional = self.fields.iter().any(|field| field.name == IF_MATCH);
+        let may = |code: &ErrorCode| match code {
+            ErrorCode::Changed => is_conditional,
+            ErrorCode::TooLarge => self.method.has_body(),
+            ErrorCode::Full | ErrorCode::NeedsForce => !self.method.only_looks(),
+            // It is answered to another method than the operation's.
+            ErrorCode::MethodNotAllowed => false,
+            _ => true,
+        };
+        ErrorCode::OF_AGENTS.into_iter().filter(may).collect()
+    }
+}
+
+/// The schema of an operation's fields, with all that they are made of in it.
+fn taken<O: Operation>() -> Value {
+    let settings = SchemaSettings::draft2020_12().with(|settings| {
+        settings.inline_subschemas = true;
+        settings.meta_schema = None;
+    });
+    let mut schema = O::json_schema(&mut settings.for_deserialize().into_generator()).to_value();
+    in_plain_words(&mut schema);
+    schema
+}
+
+/// The fields in the schema of a request, in the order of their places.
+fn fields(request: &Value, place: fn(&str) -> Place) -> Vec<Field> {
+    let required = request["required"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let properties = request["properties"].as_object().into_iter().flatten();
+    let mut fields: Vec<Field> = properties
+        .map(|(name, schema)| {
+            let (place, text, mut schema) = (place(name), text_of(schema), schema.clone());
+            if let Some(schema) = schema.as_object_mut() {
+                schema.remove("description");
+                if place != Place::Body {
+                    given(schema);
+                }
+                if place == Place::Path {
+                    schema.remove("default");
+                    schema.insert("minLength".into(), 1.into());
+                }
+            }
+            let is_required = place == Place::Path || required.iter().any(|field| field == name);
+            Field { name: name.clone(), place, is_required, text, schema }
+        })
+        .collect();
+    fields.sort_by_key(|field| field.place);
+    fields
+}
+
+/// Takes `null` out of the schema of a field in the URL or in a header, where a value that is not
+/// given is left out.
+fn given(schema: &mut Map<String, Value>) {
+    if schema.get("default").is_some_and(Value::is_null) {
+        schema.remove("default");
+    }
+    if let Some(Value::Array(types)) = schema.get_mut("type") {
+        types.retain(|kind| kind != "null");
+        if let [only] = &types[..] {
+            let only = only.clone();
+            schema.insert("type".into(), only);
+        }
+    }
+    // An optional type that has a schema of its own.
+    if let Some(Value::Array(either)) = schema.remove("anyOf") {
+        let some = either.into_iter().find(|either| either["type"] != "null");
+        schema.extend(some.and_then(|some| some.as_object().cloned()).into_iter().flatten());
+    }
+}
+
+fn text_of(schema: &Value) -> String {
+    schema["description"].as_str().unwrap_or_default().to_owned()
+}
+
+fn first_sentence(text: &str) -> &str {
+    text.find(". ").map_or(text, |end| &text[..=end])
+}
+
+/// Makes the doc comments in a schema readable for whoever does not read Rust.
+fn in_plain_words(schema: &mut Value) {
+    match schema {
+        Value::Object(members) => {
+            if let Some(Value::String(text)) = members.get_mut("description") {
+                *text = plain(text);
+            }
+            members.values_mut().for_each(in_plain_words);
+        }
+        Value::Array(items) => items.iter_mut().for_each(in_plain_words),
+        _ => {}
+    }
+}
+
+/// A doc comment without links to other types, and with the line breaks of its paragraphs alone.
+/// What is `None` in Rust is `null` in JSON.
+fn plain(comment: &str) -> String {
+    let paragraphs = comment.split("\n\n").map(|paragraph| paragraph.replace('\n', " "));
+    let text = paragraphs.collect::<Vec<_>>().join("\n\n").replace("`None`", "`null`");
+    let mut plain = String::with_capacity(text.len());
+    let mut rest = text.as_str();
+    while let Some((before, link)) = rest.split_once("[`") {
+        let Some((name, after)) = link.split_once("`]") else { break };
+        plain.push_str(before);
+        let name = name.rsplit("::").next().unwrap_or(name);
+        plain.push_str(&format!("`{name}`"));
+        // The target of the link, where it is written out.
+        let target = after.strip_prefix('(').and_then(|target| target.split_once(')'));
+        rest = target.map_or(after, |(_, after)| after);
+    }
+    plain.push_str(rest);
+    plain
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn described(name: &str) -> Description {
+        let mut all = Descriptions::new().operations.into_iter();
+        all.find(|operation| operation.name == name).expect("there is such an operation")
+    }
+
+    #[test]
+    fn a_doc_comment_is_read_without_rust() {
+        for (comment, text) in [
+            ("One line,\nand another.\n\nMore.", "One line, and another.\n\nMore."),
+            (
+                "As [`super::settings::ListDocuments`] tells; `None` is any.",
+                "As `ListDocuments` tells; `null` is any.",
+            ),
+            (
+                "Refused as [`needs_force`](super::X::Y), or not.",
+                "Refused as `needs_force`, or not.",
+            ),
+            ("`links[0]` and [`", "`links[0]` and [`"),
+        ] {
+            assert_eq!(plain(comment), text);
+        }
+    }
+
+    #[test]
+    fn every_operation_and_every_field_says_what_it_is_for() {
+        let Descriptions { operations, schemas } = Descriptions::new();
+        for operation in &operations {
+            let name = &operation.name;
+            assert!(operation.summary.ends_with('.'), "{name}: {:?}", operation.summary);
+            for field in &operation.fields {
+                assert!(!field.text.is_empty(), "{name} says nothing of {}", field.name);
+            }
+            assert!(!operation.output.to_string().contains("#/$defs"), "{name}");
+        }
+        let all = serde_json::to_string(&schemas).unwrap();
+        assert!(!all.contains("::") && !all.contains("None"), "Rust shows in {all}");
+    }
+
+    #[test]
+    fn a_field_in_the_url_is_left_out_and_never_null() {
+        let operation = described("SetFields");
+        let places: Vec<_> =
+            operation.fields.iter().map(|field| (field.name.as_str(), field.place)).collect();
+        assert_eq!(
+            places,
+            [
+                ("path", Place::Path),
+                ("timeout", Place::Query),
+                ("try_for", Place::Query),
+                ("wait", Place::Query),
+                ("if_match", Place::Header("If-Match")),
+                ("secret", Place::Body),
+                ("set", Place::Body),
+                ("unset", Place::Body),
+            ]
+        );
+        for field in operation.fields.iter().filter(|field| field.place != Place::Body) {
+            assert!(!field.schema.to_string().contains("null"), "{field:?}");
+        }
+        assert!(operation.may_be_on_its_way && operation.has_stamp);
+        assert!(operation.errors().contains(&ErrorCode::Changed));
+        assert!(!described("GetStatus").errors().contains(&ErrorCode::Changed));
+    }
+}

@@ -1,0 +1,18 @@
+//! The guests of the Data Center: looking at them, power, tags, and the maintenance of nodes.
+//!
+//! A guest is named by its node, its engine and its `key`: the name of a container, the id of a VM.
+
+mod looking;
+mod maintenance;
+mod steering;
+
+pub use looking::{
+    Branch, EngineStatus, GetGuest, GetTree, Guest, GuestChange, GuestDetail, GuestName, Holder,
+    Host, ListGuests, Sample, WatchGuests, WhoHas,
+};
+pub use maintenance::{DrainNode, DrainReport, DrainStep, ResumeNode, StepOutcome};
+pub use peerage_model::guests::{
+    Action, Engine, Health, Kind, Maintenance, Manager, ManagerKind, Moment, Need, Phase, State,
+    Summary,
+};
+pub use steering::{PowerGuest, Powered, TagGuest, TagNode, Tagged};

@@ -1,0 +1,279 @@
+//! The OpenAPI 3.1 document of an agent, at `GET /api/v1/openapi.json`.
+//!
+//! Programs read from it what they can ask, and clients are generated from it. Each operation has
+//! the right that it takes in `x-required-right`, for which OpenAPI has no word.
+
+use std::collections::BTreeMap;
+
+use peerage_model::access::COOKIE_NAME;
+use serde_json::{Map, Value, json};
+
+use super::description::{Description, Descriptions, Field};
+use super::{ErrorCode, Kind, Place};
+
+/// The path of the document.
+pub const OPENAPI: &str = "/api/v1/openapi.json";
+
+/// What a reader has to know before all else.
+const ABOUT: &str = "Every node of a Data Center answers these operations, also for the others: \
+                     /api/v1/nodes/NAME/status is /api/v1/status of the node NAME. An operation with \
+                     a field that it does not know is refused; answers may have further fields in \
+                     later versions. On the unix socket of a host no credentials are needed: the \
+                     agent knows the process that asks.";
+
+/// The document of an agent of this version.
+pub fn document(version: &str) -> Value {
+    let Descriptions { operations, schemas } = Descriptions::new();
+    let mut paths: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
+    for described in &operations {
+        let path = paths.entry(&described.path).or_default();
+        path.insert(described.method.name().to_lowercase(), operation(described));
+    }
+    let responses = failures(&schemas);
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "peerage",
+            "version": version,
+            "description": ABOUT,
+            "license": {"name": "Apache License 2.0", "identifier": "Apache-2.0"},
+        },
+        "servers": [{"url": "/"}],
+        "security": [{"token": []}, {"session": []}],
+        "paths": paths,
+        "components": {
+            "schemas": schemas,
+            "responses": responses,
+            "securitySchemes": {
+                "token": {
+                    "type": "http",
+                    "scheme": "bearer",
+                    "description": "An API token, as `peerage token create` prints it.",
+                },
+                "session": {
+                    "type": "apiKey",
+                    "in": "cookie",
+                    "name": COOKIE_NAME,
+                    "description": "The ticket of whoever has signed in at /sign-in.",
+                },
+            },
+        },
+    })
+}
+
+fn operation(described: &Description) -> Value {
+    let (in_body, elsewhere): (Vec<_>, Vec<_>) =
+        described.fields.iter().partition(|field| field.place == Place::Body);
+    let mut operation = json!({
+        "operationId": described.name,
+        "summary": described.summary,
+        "description": format!("{}\n\nIt takes the right `{}`.", described.text, described.verb),
+        "tags": [described.verb.area.word()],
+        "x-required-right": described.verb.to_string(),
+        "parameters": elsewhere.into_iter().map(parameter).collect::<Vec<_>>(),
+        "responses": answers(described),
+    });
+    if !in_body.is_empty() {
+        operation["requestBody"] = body(&in_body);
+    }
+    operation
+}
+
+fn parameter(field: &Field) -> Value {
+    let (place, name) = match field.place {
+        Place::Path => ("path", field.name.as_str()),
+        Place::Header(name) => ("header", name),
+        Place::Query | Place::Body => ("query", field.name.as_str()),
+    };
+    let mut parameter = json!({
+        "name": name,
+        "in": place,
+        "required": field.is_required,
+        "description": field.text,
+        "schema": field.schema,
+    });
+    // `?full` alone is a flag that is set.
+    if field.place == Place::Query && field.schema["type"] == "boolean" {
+        parameter["allowEmptyValue"] = true.into();
+    }
+    parameter
+}
+
+fn body(fields: &[&Field]) -> Value {
+    let required = fields.iter().filter(|field| field.is_required).map(|field| &field.name);
+    let required: Vec<_> = required.collect();
+    let properties = fields.iter().map(|field| {
+        let mut schema = field.schema.clone();
+        schema["description"] = field.text.clone().into();
+        (field.name.clone(), schema)
+    });
+    json!({
+        "required": !required.is_empty(),
+        "content": {"application/json": {"schema": {
+            "type": "object",
+            "properties": properties.collect::<Map<_, _>>(),
+            "required": required,
+            "additionalProperties": false,
+        }}},
+    })
+}
+
+/// The answers to an operation, by their status.
+fn answers(described: &Description) -> Map<String, Value> {
+    let mut answers = Map::new();
+    let mut done = json!({"description": "What was asked for.", "content": content(described)});
+    if described.has_stamp {
+        done["headers"] = json!({"ETag": {
+            "description": "The `etag` of the answer, in quotes. `If-Match` takes it back.",
+            "schema": {"type": "string"},
+        }});
+    }
+    if described.may_be_on_its_way {
+        let mut accepted = done.clone();
+        accepted["description"] = "The change is on this node's disk, and on its way to the nodes \
+                                   that `wait` asked for."
+            .into();
+        answers.insert("202".into(), accepted);
+    }
+    answers.insert("200".into(), done);
+    for code in described.errors() {
+        let response = json!({"$ref": format!("#/components/responses/{}", named(code))});
+        answers.insert(code.http_status().to_string(), response);
+    }
+    answers
+}
+
+fn content(described: &Description) -> Value {
+    match described.kind {
+        Kind::Whole | Kind::Large | Kind::Listed => {
+            json!({"application/json": {"schema": described.output}})
+        }
+        Kind::Raw => json!({"application/octet-stream": {}}),
+        // The schema is that of one event, by the fields of the HTML standard, section 9.2.
+        Kind::Streamed => json!({"text/event-stream": {"schema": {
+            "type": "object",
+            "properties": {
+                "id": {
+                    "type": "string",
+                    "description": "The place in the stream, which `Last-Event-ID` takes back.",
+                },
+                "data": {
+                    "type": "string",
+                    "description": "An item, or a gap for items that this reader does not get.",
+                    "contentMediaType": "application/json",
+                    "contentSchema": {"anyOf": [
+                        described.output,
+                        {
+                            "type": "object",
+                            "properties": {"gap": {"$ref": "#/components/schemas/Gap"}},
+                            "required": ["gap"],
+                        },
+                    ]},
+                },
+            },
+        }}}),
+    }
+}
+
+/// The responses to what was not done: one for each HTTP status, with all codes that have it.
+fn failures(schemas: &Map<String, Value>) -> Map<String, Value> {
+    let mut responses = Map::new();
+    for code in ErrorCode::OF_AGENTS {
+        let same = |other: &ErrorCode| other.http_status() == code.http_status();
+        let codes = ErrorCode::OF_AGENTS.into_iter().filter(same).map(word);
+        let texts = codes.map(|word| format!("`{word}`: {}", meaning(&word, schemas)));
+        let response = json!({
+            "description": texts.collect::<Vec<_>>().join("\n\n"),
+            "content": {"application/json": {"schema": {"$ref": "#/components/schemas/ApiError"}}},
+        });
+        responses.insert(named(code), response);
+    }
+    responses
+}
+
+/// The name of the response with the status of this code: the first code that has the status.
+fn named(code: ErrorCode) -> String {
+    let first = ErrorCode::OF_AGENTS.into_iter().find(|of| of.http_status() == code.http_status());
+    word(first.unwrap_or(code))
+}
+
+/// A code as it travels.
+fn word(code: ErrorCode) -> String {
+    json!(code).as_str().unwrap_or_default().to_owned()
+}
+
+/// What the schema of the codes says of one.
+fn meaning<'s>(word: &str, schemas: &'s Map<String, Value>) -> &'s str {
+    let codes = schemas.get("ErrorCode").and_then(|codes| codes["oneOf"].as_array());
+    let code = codes.into_iter().flatten().find(|code| code["const"] == word);
+    code.and_then(|code| code["description"].as_str()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_reference_in_the_document_leads_somewhere() {
+        let document = document("1.2.3");
+        let mut references = Vec::new();
+        collect(&document, &mut references);
+        assert!(references.len() > 100, "{references:?}");
+        for reference in references {
+            let pointer = reference.strip_prefix('#').expect("all is in the document");
+            assert!(document.pointer(pointer).is_some(), "{reference}");
+        }
+    }
+
+    #[test]
+    fn an_operation_is_told_as_it_travels() {
+        let document = document("1.2.3");
+        let set = &document["paths"]["/api/v1/settings/{path}"]["patch"];
+        assert_eq!(set["operationId"], "SetFields");
+        assert_eq!(set["x-required-right"], "settings.modify");
+        let fields = &set["requestBody"]["content"]["application/json"]["schema"]["properties"];
+        assert_eq!(
+            fields.as_object().unwrap().keys().collect::<Vec<_>>(),
+            ["secret", "set", "unset"]
+        );
+        assert!(set["responses"]["202"]["headers"]["ETag"].is_object());
+        assert_eq!(set["responses"]["412"]["$ref"], "#/components/responses/changed");
+        let watch = &document["paths"]["/api/v1/watch"]["get"]["responses"]["200"]["content"];
+        assert!(watch["text/event-stream"].is_object(), "{watch}");
+    }
+
+    #[test]
+    fn every_code_of_an_agent_says_what_it_means() {
+        let document = document("1.2.3");
+        let responses = document["components"]["responses"].as_object().unwrap();
+        for code in ErrorCode::OF_AGENTS {
+            let text = responses[&named(code)]["description"].as_str().unwrap();
+            let (_, meaning) = text.split_once(&format!("`{}`: ", word(code))).unwrap();
+            assert!(!meaning.trim().is_empty() && !meaning.starts_with('`'), "{text}");
+        }
+    }
+
+    #[test]
+    fn no_code_of_the_schema_is_left_out() {
+        let document = document("1.2.3");
+        let codes = document["components"]["schemas"]["ErrorCode"]["oneOf"].as_array().unwrap();
+        let mut documented: Vec<_> = ErrorCode::OF_AGENTS.into_iter().map(word).collect();
+        let mut all: Vec<_> = codes.iter().map(|c| c["const"].as_str().unwrap()).collect();
+        documented.sort();
+        all.sort();
+        assert_eq!(documented, all, "a code that no agent tells is skipped in the schema");
+    }
+
+    fn collect(value: &Value, references: &mut Vec<String>) {
+        match value {
+            Value::Object(members) => {
+                if let Some(Value::String(reference)) = members.get("$ref") {
+                    references.push(reference.clone());
+                }
+                members.values().for_each(|value| collect(value, references));
+            }
+            Value::Array(items) => items.iter().for_each(|value| collect(value, references)),
+            _ => {}
+        }
+    }
+}

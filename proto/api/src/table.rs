@@ -1,0 +1,143 @@
+//! The one table of all operations.
+//!
+//! The router and the tests of the contract, which do something for each operation, walk this
+//! table. A type that is not in it cannot be an [`Operation`](super::Operation), so that no
+//! operation can be left out.
+
+/// Calls a macro with the types of all operations, in the order in which they are shown to people.
+///
+/// `operations!(each)` becomes `each! { Type, Type, ... }`. Tokens after the name are passed on
+/// before the types: `operations!(each, some words)` becomes
+/// `each! { some words; Type, Type, ... }`.
+///
+/// ```
+/// use peerage_api::{Operation, operations};
+///
+/// macro_rules! paths {
+///     ($($operation:ty),*) => { [$(<$operation>::PATH),*] };
+/// }
+///
+/// assert!(operations!(paths).contains(&"status"));
+/// ```
+#[macro_export]
+macro_rules! operations {
+    ($each:ident $(, $($words:tt)*)?) => {
+        $each! {
+            $($($words)*;)?
+            $crate::node::GetStatus,
+            $crate::node::Create,
+            $crate::node::RenameDataCenter,
+            $crate::node::Join,
+            $crate::node::CheckJoin,
+            $crate::node::Meet,
+            $crate::node::Leave,
+            $crate::node::ResetIdentity,
+            $crate::backup::MakeBackup,
+            $crate::backup::SendBackup,
+            $crate::backup::Restore,
+            $crate::members::ListMembers,
+            $crate::members::RenameMember,
+            $crate::members::AcceptMember,
+            $crate::members::RemoveMember,
+            $crate::members::ListLag,
+            $crate::guests::TagNode,
+            $crate::guests::DrainNode,
+            $crate::guests::ResumeNode,
+            $crate::guests::GetTree,
+            $crate::guests::ListGuests,
+            $crate::guests::WatchGuests,
+            $crate::guests::WhoHas,
+            $crate::guests::GetGuest,
+            $crate::guests::PowerGuest,
+            $crate::guests::TagGuest,
+            $crate::links::GetLinks,
+            $crate::links::GetNodeLinks,
+            $crate::links::SetLinks,
+            $crate::links::ConfirmLinks,
+            $crate::links::ResetLinks,
+            $crate::links::ListReach,
+            $crate::invites::CreateInvite,
+            $crate::invites::ListInvites,
+            $crate::invites::RevokeInvite,
+            $crate::invites::Inspect,
+            $crate::schema::ListSections,
+            $crate::secrets::ListExposed,
+            $crate::settings::ListDocuments,
+            $crate::settings::GetDocument,
+            $crate::settings::SetFields,
+            $crate::settings::RemoveDocument,
+            $crate::trial::ConfirmTrial,
+            $crate::effects::ListEffects,
+            $crate::effects::TestTarget,
+            $crate::apply::ApplyDocuments,
+            $crate::settings::Revert,
+            $crate::going_back::RevertSettings,
+            $crate::going_back::VerifyHistory,
+            $crate::settings::GetHistory,
+            $crate::deeds::ListDeeds,
+            $crate::deeds::RevertDeeds,
+            $crate::settings::ListConflicts,
+            $crate::settings::SettleConflict,
+            $crate::settings::CompactSettings,
+            $crate::events::FollowEvents,
+            $crate::events::WatchSettings,
+            $crate::certs::ListAccounts,
+            $crate::certs::GetAccount,
+            $crate::certs::AddAccount,
+            $crate::certs::UpdateAccount,
+            $crate::certs::RolloverAccount,
+            $crate::certs::DeactivateAccount,
+            $crate::certs::RemoveAccount,
+            $crate::certs::ListPlugins,
+            $crate::certs::SetPlugin,
+            $crate::certs::TestPlugin,
+            $crate::certs::RemovePlugin,
+            $crate::certs::ListCerts,
+            $crate::certs::GetCert,
+            $crate::certs::SetCert,
+            $crate::certs::PlanCert,
+            $crate::certs::OrderCert,
+            $crate::certs::RevokeCert,
+            $crate::certs::ImportCert,
+            $crate::certs::RemoveCert,
+            $crate::certs::GetCa,
+            $crate::certs::InitCa,
+            $crate::certs::RotateCa,
+            $crate::access::GetSelf,
+            $crate::access::ListUsers,
+            $crate::access::AddUser,
+            $crate::access::SetUser,
+            $crate::access::RemoveUser,
+            $crate::access::SetPassword,
+            $crate::access::SetCodes,
+            $crate::access::CanUser,
+            $crate::access::SignOut,
+            $crate::access::ListGroups,
+            $crate::access::AddGroup,
+            $crate::access::SetGroup,
+            $crate::access::RemoveGroup,
+            $crate::access::ListRoles,
+            $crate::access::AddRole,
+            $crate::access::SetRole,
+            $crate::access::RemoveRole,
+            $crate::access::ListGrants,
+            $crate::access::AddGrant,
+            $crate::access::RemoveGrant,
+            $crate::access::ListTokens,
+            $crate::access::CreateToken,
+            $crate::access::RevokeToken,
+            $crate::access::MakeLink,
+            $crate::access::ListSessions,
+            $crate::access::EndSession
+        }
+    };
+}
+
+/// Marks a type that has its line in the table. Only the table implements it.
+pub trait InTable {}
+
+macro_rules! are_in_table {
+    ($($operation:ty),*) => { $(impl InTable for $operation {})* };
+}
+
+crate::operations!(are_in_table);

@@ -1,0 +1,87 @@
+//! The changes by which nodes show each other who belongs and who no longer does.
+
+use peerage_crdt::{Replica, SignedChange};
+use peerage_types::id::NodeId;
+
+use super::precedence::{ADMITTED, AGAIN, LEFT, admission_of, setting};
+use super::records::member_at;
+use super::{Member, Roster, Standing, member_path, removal};
+
+/// Whether a change lets a node in.
+pub fn is_admission(change: &SignedChange) -> bool {
+    member_at(&change.path).is_some()
+        && [ADMITTED, AGAIN].iter().any(|f| change.set.contains_key(*f))
+}
+
+/// The changes that vouch for a node to a peer that has not heard of it: its admission, that of the
+/// node which admitted it, and so on towards the founder, at most `links` of them, nearest last.
+pub fn admission_chain(replica: &Replica, node: &NodeId, links: usize) -> Vec<SignedChange> {
+    let mut chain = Vec::new();
+    let mut next = *node;
+    while chain.len() < links {
+        let document = replica.document(&member_path(&next));
+        let Some(change) = document.and_then(|document| admission_of(next, document)) else {
+            break;
+        };
+        chain.push(change.clone());
+        if change.dot.writer.node == next {
+            break;
+        }
+        next = change.dot.writer.node;
+    }
+    chain.reverse();
+    chain
+}
+
+/// The changes by which the membership of a node ended, that of the node itself last; none where it
+/// did not end. Whoever merges them finds the same.
+pub fn ending_of(replica: &Replica, roster: &Roster, node: &NodeId) -> Vec<SignedChange> {
+    let Some(member) = roster.member(node) else { return Vec::new() };
+    match member.standing {
+        Standing::Member => Vec::new(),
+        Standing::Left(_) => {
+            let document = replica.document(&member_path(node));
+            let left = document.into_iter().flat_map(|document| setting(document, LEFT));
+            left.filter(|change| change.dot.writer.node == *node)
+                .last()
+                .cloned()
+                .into_iter()
+                .collect()
+        }
+        Standing::Removed(_) => removal::evidence(replica, roster, member),
+    }
+}
+
+/// Those of some changes by which the membership of a node ended, with the admissions of the members
+/// that said so; none where none of them says so.
+pub fn endings_in(mut changes: Vec<SignedChange>, node: &NodeId) -> Vec<SignedChange> {
+    let path = member_path(node);
+    let is_left = |change: &SignedChange| change.path == path && change.set.contains_key(LEFT);
+    let removals = changes.iter().filter(|change| removal::is_removal(change));
+    let writers: Vec<_> = removals.map(|removal| member_path(&removal.dot.writer.node)).collect();
+    let ends = |change: &SignedChange| removal::is_removal(change) || is_left(change);
+    if !changes.iter().any(|change| change.path == path && ends(change)) {
+        return Vec::new();
+    }
+    changes
+        .retain(|change| ends(change) || (is_admission(change) && writers.contains(&change.path)));
+    changes
+}
+
+/// The admissions of current members that a node wrote, at most `most`: the latest, in the order in
+/// which they were written.
+pub fn admissions_by(
+    replica: &Replica,
+    roster: &Roster,
+    node: &NodeId,
+    most: usize,
+) -> Vec<SignedChange> {
+    let theirs = roster.current().filter(|member| member.admitted_by == *node);
+    let admission = |member: &Member| {
+        admission_of(member.id, replica.document(&member_path(&member.id))?).cloned()
+    };
+    let mut admissions: Vec<_> = theirs.filter_map(admission).collect();
+    admissions.sort_by_key(|change| change.stamp());
+    let surplus = admissions.len().saturating_sub(most);
+    admissions.split_off(surplus)
+}

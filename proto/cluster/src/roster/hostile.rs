@@ -1,0 +1,134 @@
+//! What a member that was taken over writes into the records of members.
+
+use std::time::Duration;
+
+use peerage_crdt::{Actor, Deeds, Edit, FIELDS_MAX, Replica, SignedChange};
+use peerage_types::time::Now;
+use serde_json::json;
+
+use super::records::edit;
+use super::tests::{fleet, id, merge, replica, write, write_as};
+use super::{Roster, Standing, admission_chain, member_path, strangers};
+
+const NOW: Now = Now { mono: Duration::ZERO, wall_ms: 9000 };
+
+/// A member filled its record up to the bound of a document. Then nobody could write its removal there.
+#[test]
+fn a_member_that_fills_its_record_is_removed() {
+    let (mut honest, record) = (fleet(2), member_path(&id(2)));
+    for part in 0..8 {
+        let junk = (0..FIELDS_MAX / 8).map(|n| (format!("j{part}x{n}").parse().unwrap(), json!(0)));
+        let edit = Edit { set: junk.collect(), ..Edit::default() };
+        let (written, _) = replica(2).write(&record, edit, Actor::agent(), part, NOW).unwrap();
+        merge(&mut honest, written.change.unwrap());
+    }
+    write(&mut honest, &record, Roster::default().removal(id(1), 100), 100);
+    assert!(!Roster::of(&honest).is_current(&id(2)));
+}
+
+/// A member wrote over its own admission, and `remove` did not find it. It wrote over that of another member,
+/// which lost its claim to its name.
+#[test]
+fn nobody_writes_over_an_admission() {
+    let mut honest = fleet(3);
+    let claims =
+        |replica: &Replica| Vec::from_iter(Roster::of(replica).all().map(|m| (m.id, m.claim)));
+    let before = claims(&honest);
+    for n in 1..=3 {
+        write_as(
+            &mut honest,
+            2,
+            &member_path(&id(n)),
+            edit([("admitted", json!(n))]),
+            100 + u64::from(n),
+        );
+    }
+    assert_eq!(claims(&honest), before);
+}
+
+/// A member replaced its first removal by an earlier one with another number, and had the number 1 again.
+#[test]
+fn the_number_of_a_removal_stays_used() {
+    let mut honest = fleet(4);
+    for (n, number, wall_ms) in [(3, 1, 200), (3, 9, 100), (4, 1, 300)] {
+        let removal = edit([("removed", json!({ "number": number }))]);
+        let now = Now { wall_ms, ..NOW };
+        let written = replica(2).write(&member_path(&id(n)), removal, Actor::agent(), wall_ms, now);
+        merge(&mut honest, written.unwrap().0.change.unwrap());
+    }
+    let roster = Roster::of(&honest);
+    assert!(roster.member(&id(4)).unwrap().may_object());
+    assert_eq!(roster.member(&id(3)).unwrap().removed_alone_by(), Some(id(2)), "that is one word");
+}
+
+/// A member signed a setting under the number of an admission, and the node that it had let in was gone. It did
+/// the same to a removal, and the node was back.
+#[test]
+fn a_second_change_under_its_number_takes_back_no_admission_and_no_removal() {
+    let admission = Roster::default().admission(&id(4), &"pve-4".parse().unwrap(), &[], None, 50);
+    for (n, said) in [(4, admission), (3, Roster::default().removal(id(2), 50))] {
+        let mut witness = fleet(3);
+        let first = write(&mut replica(2), &member_path(&id(n)), said, 50);
+        merge(&mut witness, first.clone());
+        let before = standings(&witness);
+
+        let twin = twin_of(&first);
+        let testimony = witness.merge(twin.clone(), false, NOW).testimony;
+        assert_ne!(standings(&witness), before, "the twin took its place");
+        let written =
+            testimony.into_iter().map(|(path, edit)| write(&mut witness, &path, edit, 60));
+        let written: Vec<SignedChange> = written.collect();
+
+        // This node never held the first change.
+        let mut late = fleet(3);
+        for change in written.iter().chain([&twin]) {
+            merge(&mut late, SignedChange::verify(change.bytes()).unwrap());
+        }
+        for node in [&witness, &late] {
+            assert_eq!(standings(node), before);
+            assert_eq!(node.signed_twice().get(&id(2)), Some(&1));
+            assert!(
+                Deeds::of(node, id(2), 8000, 9000)
+                    .changes(node)
+                    .any(|deed| deed.hash() == first.hash())
+            );
+            assert!(!admission_chain(node, &id(n), 4).is_empty());
+        }
+        assert_eq!(witness.contents(), late.contents());
+        assert!(late.merge(first, false, NOW).testimony.is_empty(), "it is said once");
+        // The same words prove nothing of another member.
+        for change in written {
+            let set = change.set.clone().into_iter().collect();
+            let edit = Edit { set, ..Edit::default() };
+            assert!(late.write(&member_path(&id(1)), edit, Actor::agent(), 7, NOW).is_err());
+        }
+    }
+}
+
+/// A change of node 2 that all nodes keep in place of its first one.
+fn twin_of(first: &SignedChange) -> SignedChange {
+    let other = |n| write(&mut replica(2), &"x".parse().unwrap(), edit([("n", json!(n))]), 50);
+    (0..).map(other).find(|twin| twin.hash() < first.hash()).unwrap()
+}
+
+fn standings(replica: &Replica) -> Vec<(String, Standing)> {
+    Roster::of(replica).all().map(|member| (member.name.clone(), member.standing.clone())).collect()
+}
+
+/// A member signed with keys that it had made up, and nothing of that was among its deeds.
+#[test]
+fn what_made_up_keys_wrote_is_taken_back_with_the_deeds_of_a_member() {
+    let (mut honest, path) = (fleet(2), "x".parse().unwrap());
+    // The member lets in node 3. The keys 20 and 21 let each other in.
+    for (by, n) in [(2, 3), (20, 21), (21, 20)] {
+        let admission =
+            Roster::default().admission(&id(n), &"guest".parse().unwrap(), &[], None, 50);
+        write_as(&mut honest, by, &member_path(&id(n)), admission, 50);
+    }
+    write_as(&mut honest, 3, &"y".parse().unwrap(), edit([("n", json!(1))]), 60);
+    write_as(&mut honest, 21, &path, edit([("n", json!(1))]), 60);
+
+    assert_eq!(strangers(&honest), [id(20), id(21)].into());
+    let deeds = Deeds::of(&honest, id(2), 8000, 9000).and_all_of(strangers(&honest));
+    assert_eq!(Vec::from_iter(deeds.undoing(&honest, None).map(|(path, _)| path)), [&path]);
+}

@@ -1,0 +1,458 @@
+//! Which member shows a name that several members were given.
+//!
+//! # The law
+//!
+//! A name belongs to the member with the earliest claim to it; of two claims of one moment, to the
+//! lower id. All other members show it with a suffix.
+//!
+//! - A *membership* begins with an admission of a node that is out, and ends when the node leaves
+//!   or is removed. An admission of a node that belongs already (its first answer was lost, and it
+//!   asked again) begins no new one. Of admissions that did not know of each other the earliest
+//!   counts.
+//! - A *claim* begins when the node gets the name: with the admission that begins its membership,
+//!   or with the last renaming since. Being admitted again changes nothing about it.
+//! - A node that leaves gives up its name. When it comes back, it claims the name anew, behind the
+//!   members that took it meanwhile.
+//! - A node that takes the place of a member which is removed for it (`join --replace`) takes over
+//!   that member's claim.
+//!
+//! Two sides of a partition may both admit, rename or let go of one node. Then all nodes agree on
+//! one result once they hold the same changes, but it need not be what the node's whole history
+//! gives.
+//!
+//! # What it rests on
+//!
+//! No record tells a time of the past, for its writer could invent one. Each time is the stamp of
+//! the change in question, and each change is signed by its writer. So the admission of a member
+//! leaves the first one as it is, and writes another field. Only the node itself can say that it
+//! left. Only the founder lets itself in. No change supersedes an admission. And a claim begins at
+//! the earliest with the membership, which another node signed: a member that dates its own changes
+//! back gains no name by that.
+//!
+//! Names are compared without their case.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use peerage_crdt::{Document, Dot, Edit, SignedChange, Stamp};
+use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::time::Hlc;
+use serde_json::{Value, json};
+
+use super::{Member, Removal, Roster, Standing, one_name};
+
+/// The fields of a member's record by which it is let in: the first begins a membership, the second
+/// says that a node which belonged was let in again.
+pub(super) const ADMITTED: &str = "admitted";
+pub(super) const AGAIN: &str = "again";
+
+/// The field in which a node says that it leaves.
+pub(super) const LEFT: &str = "left";
+
+/// In the value of an admission: the member whose place the node takes.
+const REPLACES: &str = "replaces";
+
+/// How many members may have had a claim one after the other.
+const SUCCESSION_MAX: usize = 64;
+
+/// Since when a node has its membership and its name, or had them where it is out.
+#[derive(Debug, Clone)]
+pub(super) struct Place<'d> {
+    /// The change that let it in.
+    pub(super) admission: &'d SignedChange,
+    /// What its latest admission says of invitations.
+    pub(super) terms: Option<&'d Value>,
+    /// When it was let in last.
+    pub(super) admitted: Stamp,
+    pub(super) since: Hlc,
+    pub(super) claim: Hlc,
+    /// How it left; none where it was let in since.
+    pub(super) left: Option<&'d SignedChange>,
+}
+
+impl<'d> Place<'d> {
+    /// Reads the place of a node from its record, which gives it the name `given`; none where nobody
+    /// let it in.
+    pub(super) fn read(id: NodeId, document: &'d Document, given: &str) -> Option<Self> {
+        let is_own = |change: &&SignedChange| change.dot.writer.node == id;
+        let first = setting(document, ADMITTED).filter(|change| !is_own(change) || founds(change));
+        let first: Vec<_> = first.collect();
+        let again = setting(document, AGAIN).filter(|change| !is_own(change));
+        let left = setting(document, LEFT).filter(is_own).last();
+        let counts = |change: &&SignedChange| left.is_none_or(|left| change.stamp() > left.stamp());
+        let valid = first.iter().copied().filter(counts);
+        let again: Vec<_> = again.filter(counts).collect();
+        let admission =
+            valid.clone().next_back().or(again.first().copied()).or(first.last().copied())?;
+        let times = || valid.clone().chain(again.iter().copied()).map(|change| change.stamp());
+        let is_out = times().next().is_none();
+        let since = if is_out { first.last().map(|c| c.at) } else { times().map(|s| s.at).min() };
+        let since = since.unwrap_or(admission.at);
+        let gives = |change: &&SignedChange| {
+            change.set.get("name").and_then(Value::as_str).is_some_and(|name| name == given)
+        };
+        let named = setting(document, "name").find(gives).map_or(since, |change| change.at);
+        Some(Self {
+            admission,
+            terms: first.last().and_then(|change| change.set.get(ADMITTED)),
+            admitted: times().max().unwrap_or(admission.stamp()),
+            since,
+            claim: named.max(since),
+            left: left.filter(|_| is_out),
+        })
+    }
+
+    /// The member whose place the node took, as its admission says.
+    pub(super) fn replaces(&self) -> Option<NodeId> {
+        self.admission.set.get(ADMITTED)?.get(REPLACES)?.as_str()?.parse().ok()
+    }
+}
+
+/// The change that let a node in.
+pub(super) fn admission_of(node: NodeId, document: &Document) -> Option<&SignedChange> {
+    Place::read(node, document, "").map(|place| place.admission)
+}
+
+/// Whether a node let itself in by founding the Data Center.
+pub(super) fn founds(admission: &SignedChange) -> bool {
+    let at_ms = admission.set.get(ADMITTED).and_then(|admitted| admitted["at_ms"].as_u64());
+    let founded = |at_ms| DataCenterId::founded(&admission.dot.writer.node, at_ms);
+    at_ms.map(founded) == Some(admission.datacenter)
+}
+
+/// The siblings of a field that set a value, and the quoted changes that do, earliest first.
+pub(super) fn setting<'d>(
+    document: &'d Document,
+    field: &'static str,
+) -> impl Iterator<Item = &'d SignedChange> {
+    let siblings = document.siblings(field).filter(|change| change.set.contains_key(field));
+    let mut all: Vec<_> = siblings.chain(document.quoted(field)).collect();
+    all.sort_by_key(|change| (change.stamp(), change.hash()));
+    all.dedup_by_key(|change| change.hash());
+    all.into_iter()
+}
+
+/// A name in lower case. Nearly every name is so already, and then it is not copied.
+fn folded(name: &str) -> Cow<'_, str> {
+    match name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        true => name.to_ascii_lowercase().into(),
+        false => name.into(),
+    }
+}
+
+impl Roster {
+    /// Hands the claims of members that were removed for others to those.
+    pub(super) fn settle_claims(&mut self) {
+        let differs = |member: &Member| {
+            let claim = self.claim_of(member);
+            (claim != member.claim).then_some((member.id, claim))
+        };
+        let claims: Vec<_> = self.all().filter_map(differs).collect();
+        for (id, claim) in claims {
+            self.alter(&id, |member| member.claim = claim);
+        }
+    }
+
+    fn claim_of(&self, member: &Member) -> Hlc {
+        let mut claim = member.own_claim;
+        let mut holder = member;
+        for _ in 0..SUCCESSION_MAX {
+            let Some(before) = self.replaced_by(holder) else { break };
+            claim = claim.min(before.own_claim);
+            holder = before;
+        }
+        claim
+    }
+
+    /// The member that was removed for this one, and whose name this one has. The node that let this
+    /// one in wrote the removal right before the admission: nobody can name a member that went
+    /// earlier, and take its claim.
+    fn replaced_by(&self, member: &Member) -> Option<&Member> {
+        let before = self.member(&member.replaces?)?;
+        let Dot { writer, seq } = member.admission?;
+        let is_for_it =
+            |removal: &Removal| removal.dot.writer == writer && removal.dot.seq + 1 == seq;
+        let is_for_it = before.removals.iter().any(is_for_it);
+        let is_out = matches!(before.standing, Standing::Removed(_));
+        let is_its_name = one_name(&before.given_name, &member.given_name);
+        (is_for_it && is_out && is_its_name).then_some(before)
+    }
+
+    /// Gives every name to the member with the earliest claim.
+    pub(super) fn settle_names(&mut self) {
+        let claims = self.current().map(|it| (folded(&it.given_name), it.claim, it.id));
+        let mut claims = Vec::from_iter(claims);
+        claims.sort_unstable();
+        let later = claims.windows(2).filter(|pair| pair[0].0 == pair[1].0);
+        let later: BTreeSet<NodeId> = later.map(|pair| pair[1].2).collect();
+        let renamed = |member: &Member| {
+            if later.contains(&member.id) {
+                // No name has a '~', so this one is nobody else's.
+                let name = format!("{}~{}", member.given_name, member.id.short());
+                (member.name != name).then_some((member.id, name))
+            } else {
+                let given = &member.given_name;
+                (member.name != *given).then(|| (member.id, given.clone()))
+            }
+        };
+        let renamed: Vec<_> = self.all().filter_map(renamed).collect();
+        for (id, name) in renamed {
+            self.alter(&id, |member| member.name = name);
+        }
+    }
+
+    /// The admission, with the member whose place the node takes. To take over that member's claim
+    /// too, it has to be written in one commit with the removal of that member, right behind it.
+    pub fn in_place_of(replaced: &NodeId, mut admission: Edit) -> Edit {
+        if let Some(admitted) = admission.set.get_mut(ADMITTED) {
+            admitted[REPLACES] = json!(replaced);
+        }
+        admission
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_crdt::{Actor, Replica};
+    use peerage_types::time::Now;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::roster::tests::{id, merge, replica, write, write_as};
+    use crate::roster::{JOIN_DOOR, NodeName, member_path};
+
+    fn admit(replica: &mut Replica, n: u8, name: &str, wall_ms: u64) -> SignedChange {
+        let edit = admission(replica, n, name, wall_ms);
+        write(replica, &member_path(&id(n)), edit, wall_ms)
+    }
+
+    fn admission(replica: &Replica, n: u8, name: &str, wall_ms: u64) -> Edit {
+        let name: NodeName = name.parse().unwrap();
+        Roster::of(replica).admission(&id(n), &name, &[], None, wall_ms)
+    }
+
+    fn leave(replica: &mut Replica, n: u8, wall_ms: u64) -> SignedChange {
+        write_as(replica, n, &member_path(&id(n)), Roster::leaving(wall_ms), wall_ms)
+    }
+
+    fn rename(replica: &mut Replica, n: u8, name: &str, wall_ms: u64) -> SignedChange {
+        let edit = Roster::renaming(&name.parse().unwrap());
+        write(replica, &member_path(&id(n)), edit, wall_ms)
+    }
+
+    fn holder(replica: &Replica, name: &str) -> Option<NodeId> {
+        Roster::of(replica).holder_of(name).map(|member| member.id)
+    }
+
+    /// A joiner's first answer was lost, and the seed that it asked next had not heard of its
+    /// admission.
+    #[test]
+    fn one_admitted_again_by_a_seed_that_had_not_heard_of_it_keeps_its_place() {
+        let (mut a, mut b, mut c) = (replica(1), replica(2), replica(9));
+        let first = admit(&mut a, 3, "web", 1000);
+        let other = admit(&mut c, 4, "web", 2000);
+        let again = admit(&mut b, 3, "web", 3000);
+        for change in [again, other, first] {
+            merge(&mut c, change);
+        }
+        assert_eq!(holder(&c, "web"), Some(id(3)));
+    }
+
+    /// A node left, and another node took its name. Then a member that had not heard of the leaving
+    /// admitted the first node again.
+    #[test]
+    fn one_that_left_gave_its_name_free_whatever_its_next_admitter_knew() {
+        let (mut a, mut b) = (replica(1), replica(2));
+        let first = admit(&mut a, 3, "web", 1000);
+        merge(&mut b, first);
+        leave(&mut a, 3, 2000);
+        admit(&mut a, 4, "web", 2500);
+        let again = admit(&mut b, 3, "web", 3000);
+        merge(&mut a, again);
+        assert_eq!(holder(&a, "web"), Some(id(4)));
+    }
+
+    /// The oldest member was renamed to a name that the other side had given to a newcomer before,
+    /// and showed it.
+    #[test]
+    fn who_is_renamed_claims_its_name_from_then_on_however_old_a_member_it_is() {
+        let (mut a, mut b) = (replica(1), replica(2));
+        let oldest = admit(&mut a, 3, "db", 1000);
+        merge(&mut b, oldest);
+        let newcomer = admit(&mut b, 4, "web", 2000);
+        rename(&mut a, 3, "web", 3000);
+        merge(&mut a, newcomer);
+        assert_eq!(holder(&a, "web"), Some(id(4)));
+        let kept = admission(&a, 3, "web", 4000);
+        write(&mut a, &member_path(&id(3)), kept, 4000);
+        assert_eq!(holder(&a, "web"), Some(id(4)), "being admitted again changes nothing");
+    }
+
+    /// A host that was installed anew took over its old name, and lost it to a member that had
+    /// always had to show it with a suffix.
+    #[test]
+    fn who_takes_the_place_of_a_removed_member_takes_over_its_claim() {
+        let mut a = replica(1);
+        let mut b = replica(2);
+        admit(&mut a, 3, "web", 1000);
+        let second = admit(&mut b, 4, "web", 2000);
+        merge(&mut a, second);
+        replace(&mut a, 3, 5, "web", 3000);
+        assert_eq!(holder(&a, "web"), Some(id(5)));
+    }
+
+    fn replace(replica: &mut Replica, old: u8, new: u8, name: &str, wall_ms: u64) {
+        let removal = Roster::of(replica).removal(replica.node_id(), wall_ms);
+        let anew = Roster::in_place_of(&id(old), admission(replica, new, name, wall_ms));
+        let edits = vec![(member_path(&id(old)), removal), (member_path(&id(new)), anew)];
+        let actor = Actor { who: "pve-1".into(), via: JOIN_DOOR.into() };
+        let now = Now { mono: std::time::Duration::ZERO, wall_ms };
+        let _ = replica.write_all(edits, actor, 1, now).expect("within the bounds");
+    }
+
+    /// A host that was owned let a node of its own in as if it took the place of a member that was
+    /// gone long since, and the node took the name from the member that had it by then.
+    #[test]
+    fn who_names_a_member_that_went_earlier_takes_no_claim_over() {
+        let mut a = replica(1);
+        admit(&mut a, 3, "web", 1000);
+        let removal = Roster::of(&a).removal(a.node_id(), 2000);
+        write(&mut a, &member_path(&id(3)), removal, 2000);
+        admit(&mut a, 4, "web", 3000);
+        let anew = Roster::in_place_of(&id(3), admission(&a, 5, "web", 4000));
+        write(&mut a, &member_path(&id(5)), anew, 4000);
+        assert_eq!(holder(&a, "web"), Some(id(4)));
+    }
+
+    /// An admission told since when its node had belonged and claimed its name. A member that was
+    /// taken over invented both, for a node of its own, and for itself.
+    #[test]
+    fn a_time_that_a_record_tells_wins_no_name() {
+        let mut a = replica(1);
+        admit(&mut a, 4, "web", 2000);
+        let early =
+            json!({"before": [1], "claim": {"name": "web", "at": 1}, "since": 1, "at_ms": 1});
+        for n in [3, 5] {
+            let mut edit = admission(&a, n, "web", 3000);
+            edit.set.insert(ADMITTED.parse().unwrap(), early.clone());
+            write(&mut a, &member_path(&id(n)), edit, 3000);
+        }
+        // Node 5 dates its own name back to before it was let in, and lets itself in anew.
+        let again = Roster::default().admission(&id(5), &"web".parse().unwrap(), &[], None, 1);
+        let mut own = replica(5);
+        let backdated = write(&mut own, &member_path(&id(5)), again, 1);
+        merge(&mut a, backdated);
+        assert_eq!(holder(&a, "web"), Some(id(4)));
+        assert_eq!(Roster::of(&a).member(&id(5)).unwrap().admitted_by, id(1));
+    }
+
+    /// The law as the module's doc says it, read off the whole history of a node in the order of its
+    /// stamps: since when it belongs, its name, and since when it claims that.
+    fn by_the_law<'a>(
+        changes: impl Iterator<Item = &'a SignedChange>,
+    ) -> Option<(Hlc, String, Hlc)> {
+        let mut changes: Vec<_> = changes.collect();
+        changes.sort_by_key(|change| change.stamp());
+        let (mut since, mut name, mut claim) = (None, String::new(), Hlc::ZERO);
+        for change in changes {
+            let sets = |field: &str| change.set.get(field);
+            if sets(LEFT).is_some() {
+                since = None;
+            }
+            let admits = sets(ADMITTED).or(sets(AGAIN)).is_some();
+            let begins = admits && since.is_none();
+            let given = sets("name").and_then(Value::as_str).filter(|given| *given != name);
+            name = given.map_or(name.clone(), ToOwned::to_owned);
+            since = if begins { Some(change.at) } else { since };
+            let renames = sets("name").is_some() && sets("admitted").is_none();
+            claim = if begins || renames || given.is_some() { change.at } else { claim };
+        }
+        Some((since?, name, claim))
+    }
+
+    proptest! {
+        /// Three nodes with two names are admitted, leave and are renamed on two nodes that hear of
+        /// each other now and then.
+        #[test]
+        fn who_shows_a_name_is_by_the_law_and_the_same_on_all(
+            steps in prop::collection::vec((0..5u8, 3..6u8, 0..2usize, any::<bool>()), 1..24),
+        ) {
+            let mut sides = [replica(1), replica(2)];
+            let mut all: Vec<SignedChange> = Vec::new();
+            let mut told = [0, 0];
+            for (at, (what, n, name, side)) in steps.into_iter().enumerate() {
+                let (side, wall_ms) = (usize::from(side), 1000 + 10 * at as u64);
+                let name = ["web", "db"][name];
+                let roster = Roster::of(&sides[side]);
+                let known = roster.member(&id(n)).filter(|member| member.is_current());
+                let knows = known.is_some();
+
+                let edit = match what {
+                    // A node that belongs already keeps its name.
+                    0 | 1 => {
+                        let asks = if n == 5 { "db" } else { "web" };
+                        let name = known.map_or(asks, |member| member.given_name.as_str());
+                        admission(&sides[side], n, name, wall_ms)
+                    }
+
+                    2 if knows => {
+                        all.push(leave(&mut sides[side], n, wall_ms));
+                        continue;
+                    }
+                    3 if known.is_some_and(|member| member.given_name != name) => {
+                        Roster::renaming(&name.parse().unwrap())
+                    }
+                    _ => {
+                        // Only this side hears the changes, so that the other side does not know
+                        // them for a while.
+                        for change in &all[told[side]..] {
+                            merge(&mut sides[side], change.clone());
+                        }
+                        told[side] = all.len();
+                        continue;
+                    }
+                };
+                let actor = Actor { who: "root".into(), via: "test".into() };
+                let now = Now { mono: std::time::Duration::ZERO, wall_ms };
+                let written = sides[side].write(&member_path(&id(n)), edit, actor, 1, now);
+                all.extend(written.expect("within the bounds").0.change);
+            }
+            for side in &mut sides {
+                for change in &all {
+                    merge(side, change.clone());
+                }
+            }
+            let [one, other] = sides.each_ref().map(Roster::of);
+            prop_assert_eq!(&one, &other);
+            // Where two sides admit or rename one node without hearing of each other, all agree, as
+            // above, but not always on what its whole history says.
+            let is_crossed = |n: u8| {
+                let of_it = || all.iter().filter(|change| change.path == member_path(&id(n)));
+                let with = |field| of_it().filter(|change| change.set.contains_key(field)).count();
+                let (fresh, again, left) = (with(ADMITTED), with(AGAIN), with(LEFT));
+                let renamed = of_it().any(|change| {
+                    change.set.contains_key("name") && !change.set.contains_key("admitted")
+                });
+                let writers: BTreeSet<_> = of_it().map(|change| change.dot.writer.node).collect();
+                fresh > left + 1 || (again > 1 && left > 0) || (renamed && writers.len() > 1)
+            };
+            if (3..6).any(is_crossed) {
+                return Ok(());
+            }
+            let claims = (3..6).filter_map(|n| {
+                let path = member_path(&id(n));
+                let (since, name, claim) = by_the_law(all.iter().filter(|c| c.path == path))?;
+                Some((n, since, name, claim))
+            });
+            let claims: Vec<_> = claims.collect();
+            for (n, since, name, claim) in &claims {
+                let member = one.member(&id(*n)).expect("it belongs");
+                prop_assert_eq!((member.since, &member.given_name), (*since, name));
+                prop_assert_eq!(member.claim, *claim);
+                let of_name = claims.iter().filter(|(_, _, other, _)| other == name);
+                let first = of_name.map(|(n, _, _, claim)| (*claim, id(*n))).min();
+                prop_assert_eq!(member.name == *name, first.is_some_and(|f| f.1 == member.id));
+            }
+        }
+    }
+}

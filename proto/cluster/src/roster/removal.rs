@@ -1,0 +1,381 @@
+//! When the removal of a node counts.
+//!
+//! # The law
+//!
+//! Once removed, a node is out for good. But one member that was taken over must not put out the
+//! others by itself:
+//!
+//! - Each member numbers the removals that it writes. Those with the numbers 1 to [`ALONE_MAX`]
+//!   count at once, unless it has given the same number to two nodes.
+//! - Any other removal counts unless the node *objects*: it says in its own record, signed by
+//!   itself, that it is there. Then the removal waits for a second member's word, without a time
+//!   limit, and the node belongs meanwhile.
+//! - The words of two members count, whatever the node says, and so does a node's own.
+//!
+//! A node that is gone does not object, so the last member alone can clear out all the others. An
+//! objection stays for ever, and only the node itself can write it: a member that was taken over could
+//! else take it away again and again. So where a node had objected before it went, a second member has
+//! to say that it is to be out.
+//!
+//! # What is final, and when
+//!
+//! A removal is *final* once it counts whatever the node says. All of it follows from the records,
+//! in whatever order they came, and from no time, which a writer could invent. What is final stays
+//! so, with one exception: a member that gives a number once more gives up its first word of that
+//! number, and the node that it had removed may object. Such a member could let the same host in
+//! under another key just as well. The word of a second member rules out both.
+//!
+//! A member could tell each node only of that node's own removal, always with the number 1. So a
+//! node that hears of its removal by one member exchanges what it knows with the others before it
+//! puts itself aside.
+//!
+//! Only a node that was admitted has a word. A member that lets in nodes of its own has theirs, too;
+//! but each of them is told as `joined`, and is among the members.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_crdt::{Document, Dot, Edit, Replica, SignedChange, Stamp};
+use peerage_types::id::NodeId;
+use serde_json::json;
+
+use super::precedence::{admission_of, setting};
+use super::records::{edit, member_at};
+use super::{Ending, Member, Roster, Standing, member_path};
+
+/// How many nodes a member can put out alone, though they object.
+pub const ALONE_MAX: u64 = 3;
+
+/// How many members' words make a removal final.
+const WORDS: usize = 2;
+
+/// The fields of a member's record.
+const REMOVED: &str = "removed";
+/// The node revokes its removal. This field is terminal, as the removal is
+/// ([`peerage_crdt::document`]): every word stays.
+const OBJECTS: &str = "revoked";
+
+/// The word of one member that a node is to be out.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Removal {
+    pub(super) dot: Dot,
+    stamp: Stamp,
+    /// Which of its writer's removals it is, from 1, as the writer says. A writer that has said so several times
+    /// has used up each number.
+    numbers: BTreeSet<u64>,
+    /// Who asked for it.
+    pub asked: Ending,
+}
+
+impl Removal {
+    /// The removals of a node on record, one of each member that wrote any, earliest first.
+    pub(super) fn all(document: &Document) -> Vec<Self> {
+        let mut words = BTreeMap::new();
+        for change in setting(document, REMOVED) {
+            let (dot, stamp) = (change.dot, change.stamp());
+            let first = || Self { dot, stamp, numbers: BTreeSet::new(), asked: Ending::of(change) };
+            words.entry(dot.writer.node).or_insert_with(first).numbers.extend(number(change));
+        }
+        let mut removals: Vec<_> = words.into_values().collect();
+        removals.sort_unstable_by_key(|removal| removal.stamp);
+        removals
+    }
+
+    /// Its writer with each of its numbers by which one word is enough.
+    fn given(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        self.numbers.range(1..=ALONE_MAX).map(|number| (self.asked.by, *number))
+    }
+}
+
+fn number(removal: &SignedChange) -> Option<u64> {
+    removal.set.get(REMOVED)?.get("number")?.as_u64()
+}
+
+/// Whether a node says in its own record that it objects to its removal.
+pub(super) fn objects(id: NodeId, document: &Document) -> bool {
+    setting(document, OBJECTS).any(|change| change.dot.writer.node == id)
+}
+
+/// Whether a change asks for the removal of a node.
+pub(super) fn is_removal(change: &SignedChange) -> bool {
+    member_at(&change.path).is_some() && change.set.contains_key(REMOVED)
+}
+
+/// Whether a change is its writer's own objection to its removal.
+pub fn is_objection(change: &SignedChange) -> bool {
+    change.set.contains_key(OBJECTS) && change.path == member_path(&change.dot.writer.node)
+}
+
+/// The objection of a node to its removal, if there is one.
+pub fn objection_of(replica: &Replica, node: &NodeId) -> Option<SignedChange> {
+    let document = replica.document(&member_path(node))?;
+    setting(document, OBJECTS).find(|change| change.dot.writer.node == *node).cloned()
+}
+
+impl Member {
+    /// Who asked to remove it, while that waits for a second member's word: the node objects, and
+    /// belongs.
+    pub fn asked_out(&self) -> Option<&Ending> {
+        self.removals.first().filter(|_| self.is_current()).map(|removal| &removal.asked)
+    }
+
+    /// Whether it is out only as long as it does not object.
+    pub fn may_object(&self) -> bool {
+        matches!(self.standing, Standing::Removed(_)) && !self.is_final
+    }
+
+    /// The only member that removed it, if it is another one. Others may know more of that member's
+    /// removals.
+    pub fn removed_alone_by(&self) -> Option<NodeId> {
+        match &self.removals[..] {
+            [removal] if removal.asked.by != self.id => Some(removal.asked.by),
+            _ => None,
+        }
+    }
+
+    /// Whether a member has asked to remove it.
+    pub fn was_asked_out_by(&self, node: &NodeId) -> bool {
+        self.removals.iter().any(|removal| removal.asked.by == *node)
+    }
+}
+
+impl Roster {
+    /// The removal of a node by the member `by`, or that member's word for a removal that waits: for the
+    /// [`member_path`] of that node.
+    pub fn removal(&self, by: NodeId, at_ms: u64) -> Edit {
+        let earlier = self.all().filter(|member| member.was_asked_out_by(&by)).count();
+        // The time makes the words of two members differ, so that both are written.
+        edit([(REMOVED, json!({"number": earlier + 1, "at_ms": at_ms}))])
+    }
+
+    /// A node's own word against its removal: for [`member_path`].
+    pub fn objecting(at_ms: u64) -> Edit {
+        edit([(OBJECTS, json!(at_ms))])
+    }
+
+    /// Finds out which removals count, and how each node stands.
+    pub(super) fn settle_removals(&mut self) {
+        let mut given: BTreeMap<(NodeId, u64), usize> = BTreeMap::new();
+        for number in self.all().flat_map(|member| &member.removals).flat_map(Removal::given) {
+            *given.entry(number).or_default() += 1;
+        }
+        let settled = |member: &Member| {
+            let removals = &member.removals;
+            let has_word = |removal: &&Removal| {
+                self.member(&removal.asked.by).is_some_and(|by| by.admission.is_some())
+            };
+            let words = || removals.iter().filter(has_word);
+            let is_enough = |removal: &Removal| {
+                removal.asked.by == member.id || removal.given().any(|number| given[&number] == 1)
+            };
+            let is_final = words().count() >= WORDS || words().any(is_enough);
+            let removed = removals.first().filter(|_| is_final || !member.objects);
+            let standing = match (removed, &member.left) {
+                (Some(removal), _) => Standing::Removed(removal.asked.clone()),
+                (None, Some(ending)) => Standing::Left(ending.clone()),
+                (None, None) => Standing::Member,
+            };
+            let is_news = (&standing, is_final) != (&member.standing, member.is_final);
+            is_news.then_some((member.id, standing, is_final))
+        };
+        let settled: Vec<_> = self.all().filter_map(settled).collect();
+        for (id, standing, is_final) in settled {
+            self.alter(&id, |member| (member.standing, member.is_final) = (standing, is_final));
+        }
+    }
+}
+
+/// The changes by which a node was removed, so that whoever merges them finds the same: the words of
+/// as many members as are needed, each behind the admission of the member. Where one member's word is
+/// not enough because it gave the number twice, the other removal of that number comes first.
+pub(super) fn evidence(replica: &Replica, roster: &Roster, member: &Member) -> Vec<SignedChange> {
+    let mut others = roster.all().filter(|other| other.id != member.id && !member.is_final);
+    let record = |node: &NodeId| replica.document(&member_path(node));
+    // Where a member has said it several times, the change with the lowest number is shown.
+    let change_of = |node: &NodeId, removal: &Removal| {
+        let said = setting(record(node)?, REMOVED)
+            .filter(|change| change.dot.writer.node == removal.asked.by);
+        said.min_by_key(|change| number(change).filter(|number| *number > 0).unwrap_or(u64::MAX))
+    };
+    let given: BTreeSet<_> = member.removals.iter().flat_map(Removal::given).collect();
+    let twice = others.find_map(|other| {
+        let same = other
+            .removals
+            .iter()
+            .find(|removal| removal.given().any(|one| given.contains(&one)))?;
+        change_of(&other.id, same)
+    });
+    let admission = |removal: &Removal| admission_of(removal.asked.by, record(&removal.asked.by)?);
+    let (known, unknown): (Vec<_>, Vec<_>) =
+        member.removals.iter().partition(|removal| admission(removal).is_some());
+    let words = known.into_iter().chain(unknown).take(WORDS);
+    let words = words.flat_map(|removal| [admission(removal), change_of(&member.id, removal)]);
+    twice.into_iter().chain(words.flatten()).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use peerage_crdt::Actor;
+    use peerage_types::time::Now;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::roster::tests::{fleet, id, merge, write, write_as};
+    use crate::roster::{RosterEvent, ending_of};
+
+    fn remove(replica: &mut Replica, n: u8, by: u8, wall_ms: u64) -> SignedChange {
+        let edit = Roster::of(replica).removal(id(by), wall_ms);
+        write_as(replica, by, &member_path(&id(n)), edit, wall_ms)
+    }
+
+    fn object(replica: &mut Replica, n: u8, wall_ms: u64) -> SignedChange {
+        write_as(replica, n, &member_path(&id(n)), Roster::objecting(wall_ms), wall_ms)
+    }
+
+    fn current(replica: &Replica) -> Vec<u8> {
+        let roster = Roster::of(replica);
+        (1..=20).filter(|n| roster.is_current(&id(*n))).collect()
+    }
+
+    #[test]
+    fn one_member_puts_out_three_alone_and_a_fourth_that_objects_once_another_says_so_too() {
+        let mut a = fleet(8);
+        for n in 3..=7 {
+            remove(&mut a, n, 2, 100 + u64::from(n));
+            object(&mut a, n, 200 + u64::from(n));
+        }
+        assert_eq!(current(&a), [1, 2, 6, 7, 8]);
+        let before = Roster::of(&a);
+        let asked = before.member(&id(6)).unwrap().asked_out().unwrap();
+        assert_eq!((asked.by, &*asked.who), (id(2), "root"));
+
+        remove(&mut a, 6, 8, 300);
+        object(&mut a, 6, 400);
+
+        assert_eq!(current(&a), [1, 2, 7, 8]);
+        let removed = |e: &RosterEvent| matches!(e, RosterEvent::Removed(m, _) if m.id == id(6));
+        assert!(Roster::of(&a).events_since(&before).iter().any(removed));
+    }
+
+    /// The member that was taken over gave each removal the number 1, and dated each back to before
+    /// the last one.
+    #[test]
+    fn a_member_that_counts_wrong_puts_out_nobody_that_objects() {
+        let mut a = fleet(6);
+        for n in 3..=6 {
+            let edit = Roster::default().removal(id(2), 1000);
+            let wall_ms = 1000 - u64::from(n);
+            write_as(&mut a, 2, &member_path(&id(n)), edit, wall_ms);
+            object(&mut a, n, 2000);
+        }
+        assert_eq!(current(&a), [1, 2, 3, 4, 5, 6]);
+    }
+
+    #[test]
+    fn the_last_member_alone_clears_out_all_that_are_gone() {
+        let mut a = fleet(9);
+        (2..=8).for_each(|n| drop(remove(&mut a, n, 1, 100)));
+        assert_eq!(current(&a), [1, 9]);
+        remove(&mut a, 9, 1, 200);
+        assert_eq!(current(&a), [1]);
+    }
+
+    /// A member that was taken over took the objections of others away as often as they objected.
+    #[test]
+    fn nobody_takes_away_what_a_node_says_against_its_removal() {
+        let mut a = fleet(6);
+        for n in 2..=6 {
+            remove(&mut a, n, 1, 100 + u64::from(n));
+            object(&mut a, n, 200 + u64::from(n));
+        }
+        assert_eq!(current(&a), [1, 5, 6]);
+        let path = member_path(&id(6));
+        let unset = [OBJECTS.parse().unwrap()].into();
+        let actor = Actor { who: "root".into(), via: "test".into() };
+        let now = Now { mono: Duration::ZERO, wall_ms: 300 };
+        let _ = a.write(&path, Edit { unset, ..Edit::default() }, actor, 1, now);
+        assert_eq!(current(&a), [1, 5, 6]);
+        // Nor does another word in its place.
+        write(&mut a, &path, Roster::objecting(400), 400);
+        remove(&mut a, 5, 1, 500);
+        assert_eq!(current(&a), [1, 5, 6]);
+    }
+
+    /// A member that was taken over signed with keys that it had made up.
+    #[test]
+    fn who_was_never_admitted_has_no_word() {
+        let mut a = fleet(4);
+        for by in [20, 21, 22] {
+            remove(&mut a, 4, by, u64::from(by) * 100);
+        }
+        object(&mut a, 4, 9000);
+        assert_eq!(current(&a), [1, 2, 3, 4]);
+    }
+
+    /// A node that was away hears of its removal from the change that says so, and not yet of the
+    /// others by the same member.
+    #[test]
+    fn who_is_shown_its_removal_finds_the_same_as_who_shows_it() {
+        let mut a = fleet(8);
+        (3..=7).for_each(|n| drop(remove(&mut a, n, 2, 100)));
+        let twice = Roster::default().removal(id(2), 200);
+        write_as(&mut a, 2, &member_path(&id(8)), twice, 200);
+        remove(&mut a, 6, 1, 300);
+        let roster = Roster::of(&a);
+        for n in 3..=8 {
+            let mut own = fleet(8);
+            ending_of(&a, &roster, &id(n)).into_iter().for_each(|change| merge(&mut own, change));
+            let seen = Roster::of(&own);
+            let [here, there] = [&roster, &seen].map(|r| r.member(&id(n)).unwrap());
+            assert_eq!(here.standing, there.standing, "{n}");
+            assert_eq!(here.may_object(), there.may_object(), "{n}");
+        }
+    }
+
+    proptest! {
+        /// Two members remove nodes, which object, and one of the members counts wrong at times. In
+        /// whatever order the changes come, all find the same nodes out; what an honest member
+        /// removed with its first numbers, or both removed, is out in every view that holds it.
+        #[test]
+        fn all_find_the_same_nodes_out_and_what_is_final_stays_so(
+            deeds in prop::collection::vec((0..3u8, 3..11u8, any::<bool>()), 1..30),
+            order in prop::collection::vec(any::<u32>(), 30),
+        ) {
+            let mut a = fleet(10);
+            let mut changes = Vec::new();
+            for (at, (what, n, wrong)) in deeds.into_iter().enumerate() {
+                let wall_ms = 100 + at as u64;
+                let roster = Roster::of(&a);
+                let was_asked = roster.member(&id(n)).unwrap().was_asked_out_by(&id(1 + what));
+                changes.push(match what {
+                    0 if !was_asked => remove(&mut a, n, 1, wall_ms),
+                    1 if !was_asked => {
+                        let counted = if wrong { Roster::default() } else { roster };
+                        let edit = counted.removal(id(2), wall_ms);
+                        write_as(&mut a, 2, &member_path(&id(n)), edit, wall_ms)
+                    }
+                    _ => object(&mut a, n, wall_ms),
+                });
+            }
+            let mut turned: Vec<_> = changes.iter().zip(order).collect();
+            turned.sort_by_key(|(_, turn)| *turn);
+            let mut hearer = fleet(10);
+            let mut out = BTreeSet::new();
+            for (change, _) in turned {
+                merge(&mut hearer, change.clone());
+                let roster = Roster::of(&hearer);
+                for n in 3..=10 {
+                    let member = roster.member(&id(n)).unwrap();
+                    let is_final = matches!(member.standing, Standing::Removed(_))
+                        && member.removals.iter().any(|r| r.asked.by == id(1) && r.given().count() > 0);
+                    if is_final || member.removals.len() >= WORDS {
+                        out.insert(n);
+                    }
+                }
+                prop_assert!(out.iter().all(|n| !roster.is_current(&id(*n))));
+            }
+            prop_assert_eq!(Roster::of(&hearer), Roster::of(&a));
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! Epochs, as a replica holds them: `@epoch/<id>` with one field `key:<node id>` for each node that has
+//! the key.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_crdt::epoch::{KEY, ROOT, epoch_key, epoch_path, key_field};
+use peerage_crdt::{Document, Edit, Field, Path, Replica};
+use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::sealing::{EpochId, EpochKey, Place, SealingId, epoch_of};
+use rand::CryptoRng;
+use serde_json::Value;
+
+use crate::roster::{Member, Roster};
+
+/// The field that tells how many memberships had ended when the epoch was made, as its maker knew.
+const ENDED: &str = "ended";
+
+/// From how many epochs on only those count that a value needs: a member can make any number.
+const EPOCHS_PLAIN: usize = 16;
+
+/// How many memberships have ended, those of nodes that came back included. This never falls.
+fn ended(roster: &Roster) -> u64 {
+    let ended = |member: &Member| member.memberships_before() + usize::from(!member.is_current());
+    roster.all().map(ended).sum::<usize>() as u64
+}
+
+/// Whether a document is an epoch.
+pub fn is_epoch(path: &Path) -> bool {
+    path.as_str().starts_with(ROOT)
+}
+
+/// An epoch.
+struct Epoch<'r> {
+    id: EpochId,
+    document: &'r Document,
+}
+
+impl Epoch<'_> {
+    /// The nodes that may have the key: those for which it was wrapped, and those that wrapped it. All
+    /// changes that are kept count, so that nobody hides by a later one; but only nodes that were ever let in.
+    fn holders(&self, roster: &Roster) -> BTreeSet<NodeId> {
+        let changes = || self.document.history().map(|(change, _)| change);
+        let named = changes().flat_map(|change| change.set.keys());
+        let named = named.filter_map(|field| field.as_str().strip_prefix(KEY)?.parse().ok());
+        let nodes = named.chain(changes().map(|change| change.dot.writer.node));
+        nodes.filter(|node| roster.member(node).is_some()).collect()
+    }
+
+    /// Whether new secrets may be sealed with it: whoever made it knew of all nodes that are gone, and it was
+    /// open to none of them.
+    fn is_current(&self, replica: &Replica, roster: &Roster) -> bool {
+        let me = replica.node_id();
+        let may = |node: &NodeId| *node == me || is_trusted(roster, node);
+        let made = self.document.siblings(ENDED).last().filter(|made| may(&made.dot.writer.node));
+        let knew = made.and_then(|made| made.set.get(ENDED)?.as_u64());
+        knew.is_some_and(|knew| knew >= ended(roster)) && self.holders(roster).iter().all(may)
+    }
+
+    fn has(&self, node: &NodeId) -> bool {
+        self.document.value(key_field(node).as_str()).is_some()
+    }
+
+    /// The key, if it was wrapped for this node.
+    fn key(&self, replica: &Replica) -> Option<EpochKey> {
+        epoch_key(replica, &self.id, self.document)
+    }
+}
+
+fn epochs(replica: &Replica) -> impl Iterator<Item = Epoch<'_>> {
+    replica.kept_documents(ROOT).filter_map(|(path, document)| {
+        Some(Epoch { id: path.as_str().strip_prefix(ROOT)?.parse().ok()?, document })
+    })
+}
+
+/// Whether a node may have the keys of secrets: a member that let in no more than it was invited for.
+fn is_trusted(roster: &Roster, node: &NodeId) -> bool {
+    let is_accepted = |member: &Member| roster.why_unaccepted(member).is_none();
+    roster.member(node).is_some_and(|member| member.is_current() && is_accepted(member))
+}
+
+/// Seals values, and makes an epoch where it needs one.
+pub struct Sealer<'r> {
+    replica: &'r Replica,
+    roster: &'r Roster,
+    key: Option<EpochKey>,
+    made: Option<(Path, Edit)>,
+}
+
+impl<'r> Sealer<'r> {
+    /// A sealer for one commit.
+    pub fn new(replica: &'r Replica, roster: &'r Roster) -> Self {
+        Self { replica, roster, key: None, made: None }
+    }
+
+    /// Seals a value.
+    pub fn seal(
+        &mut self,
+        path: &Path,
+        field: &Field,
+        value: &Value,
+        rng: &mut impl CryptoRng,
+    ) -> Value {
+        let key = self.key.take().or_else(|| self.current()).unwrap_or_else(|| self.make(rng));
+        let place = Place {
+            datacenter: self.replica.datacenter(),
+            path: path.as_str(),
+            field: field.as_str(),
+        };
+        let sealed = key.seal(place, value, rng);
+        self.key = Some(key);
+        sealed
+    }
+
+    /// The epoch that was made, to be written in the same commit.
+    pub fn made(self) -> Option<(Path, Edit)> {
+        self.made
+    }
+
+    fn current(&self) -> Option<EpochKey> {
+        let current = epochs(self.replica).filter(|it| it.is_current(self.replica, self.roster));
+        let mut keys = current.filter_map(|epoch| epoch.key(self.replica));
+        keys.next()
+    }
+
+    fn make(&mut self, rng: &mut impl CryptoRng) -> EpochKey {
+        let key = EpochKey::random(rng);
+        let me = (self.replica.node_id(), self.replica.keyring().own().public());
+        let others = self.roster.others(me.0).filter(|node| is_trusted(self.roster, node));
+        let others = others.filter_map(|node| Some((node, self.roster.member(&node)?.sealing?)));
+        let mut edit = Edit::default();
+        let ended_field = ENDED.parse().expect("a word is the name of a field");
+        edit.set.insert(ended_field, ended(self.roster).into());
+        for (node, to) in [me].into_iter().chain(others) {
+            let wrap = key.wrap(self.replica.datacenter(), &node, &to, rng);
+            edit.set.extend(wrap.map(|wrap| (key_field(&node), wrap.into())));
+        }
+        self.made = Some((epoch_path(&key.id()), edit));
+        key
+    }
+}
+
+/// A key that a member lacks, and that this node can wrap for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Wrap {
+    /// The epoch.
+    pub epoch: EpochId,
+    /// The member.
+    pub node: NodeId,
+}
+
+/// A view of the epochs that tells whether any has changed.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Epochs(BTreeMap<Path, String>);
+
+impl Epochs {
+    /// Reads it out of a replica.
+    pub fn of(replica: &Replica) -> Self {
+        let tag = |(path, document): (&Path, &Document)| (path.clone(), document.tag());
+        Self(replica.kept_documents(ROOT).map(tag).collect())
+    }
+
+    /// The view after the documents at these paths have changed.
+    #[must_use]
+    pub fn after<'p>(&self, replica: &Replica, changed: impl Iterator<Item = &'p Path>) -> Self {
+        let mut epochs = self.clone();
+        for path in changed {
+            match replica.document(path) {
+                Some(document) => epochs.0.insert(path.clone(), document.tag()),
+                None => epochs.0.remove(path),
+            };
+        }
+        epochs
+    }
+}
+
+/// Whether there are secrets, so that members need keys.
+pub fn are_used(replica: &Replica) -> bool {
+    epochs(replica).next().is_some() || replica.documents(Path::CERT_RECORDS).next().is_some()
+}
+
+/// The epochs that matter.
+fn needed(replica: &Replica) -> Vec<Epoch<'_>> {
+    let mut all: Vec<Epoch<'_>> = epochs(replica).collect();
+    if all.len() > EPOCHS_PLAIN {
+        let documents = replica.documents("").chain(replica.documents("@"));
+        let values = documents.flat_map(|(_, document)| document.fields());
+        let used: BTreeSet<EpochId> = values.filter_map(|(_, value, _)| epoch_of(value)).collect();
+        all.retain(|epoch| used.contains(&epoch.id));
+    }
+    all
+}
+
+/// The keys that members lack and that this node has, each with the nodes that have it.
+pub fn missing(replica: &Replica, roster: &Roster) -> Vec<(Wrap, BTreeSet<NodeId>)> {
+    let mut missing = Vec::new();
+    for epoch in needed(replica) {
+        let lacks = |member: &&Member| {
+            member.sealing.is_some() && !epoch.has(&member.id) && is_trusted(roster, &member.id)
+        };
+        let lacking: Vec<NodeId> = roster.current().filter(lacks).map(|member| member.id).collect();
+        if lacking.is_empty() || epoch.key(replica).is_none() {
+            continue;
+        }
+        let holders = epoch.holders(roster);
+        let wrap = |node| (Wrap { epoch: epoch.id, node }, holders.clone());
+        missing.extend(lacking.into_iter().map(wrap));
+    }
+    missing
+}
+
+/// A key that is to be wrapped. That takes a while, so it is done apart from the replica.
+#[derive(Debug)]
+pub struct Wrapping {
+    datacenter: DataCenterId,
+    key: EpochKey,
+    node: NodeId,
+    to: SealingId,
+}
+
+impl Wrapping {
+    /// The epoch, and the field with the wrapped key; `None` where what the member published is no key.
+    pub fn wrapped(&self, rng: &mut impl CryptoRng) -> Option<(Path, Field, Value)> {
+        let wrap = self.key.wrap(self.datacenter, &self.node, &self.to, rng)?;
+        Some((epoch_path(&self.key.id()), key_field(&self.node), wrap.into()))
+    }
+}
+
+/// What wraps the keys that members lack.
+pub fn wrapping(replica: &Replica, roster: &Roster, wraps: &BTreeSet<Wrap>) -> Vec<Wrapping> {
+    let datacenter = replica.datacenter();
+    let wrapping = |Wrap { epoch: id, node }: &Wrap| {
+        let epoch = Epoch { id: *id, document: replica.document(&epoch_path(id))? };
+        let to = roster.member(node).filter(|_| is_trusted(roster, node))?.sealing?;
+        Some(Wrapping { datacenter, key: epoch.key(replica)?, node: *node, to })
+    };
+    wraps.iter().filter_map(wrapping).collect()
+}
+
+/// What mends this node's own keys, where a member wrote something else in their place: it writes them
+/// again, or takes what does not open away, so that others give it the key anew.
+pub fn mending(replica: &Replica, rng: &mut impl CryptoRng) -> Vec<(Path, Edit)> {
+    let (me, ring, datacenter) = (replica.node_id(), replica.keyring(), replica.datacenter());
+    let field = key_field(&me);
+    let mut edits = Vec::new();
+    for epoch in needed(replica) {
+        let Some(shown) = epoch.document.value(field.as_str()) else { continue };
+        let opens = |wrap| ring.own().unwrap(datacenter, &me, &epoch.id, wrap).is_some();
+        if shown.as_str().is_some_and(|wrap| ring.is_sound(&epoch.id, wrap, || opens(wrap))) {
+            continue;
+        }
+        let mut edit = Edit::default();
+        let own = epoch.key(replica);
+        match own.and_then(|key| key.wrap(datacenter, &me, &ring.own().public(), rng)) {
+            Some(wrap) => drop(edit.set.insert(field.clone(), wrap.into())),
+            None => drop(edit.unset.insert(field.clone())),
+        }
+        edits.push((epoch_path(&epoch.id), edit));
+    }
+    edits
+}
+
+/// A secret that somebody has to set anew.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Exposed {
+    /// The document.
+    pub path: Path,
+    /// The field.
+    pub field: Field,
+    /// The nodes that are gone and could read it. Where there are none, no member can open it any more.
+    pub to: Vec<NodeId>,
+}
+
+/// The secrets that nodes know that are gone, and those that nobody can open.
+pub fn exposed(replica: &Replica, roster: &Roster) -> Vec<Exposed> {
+    let gone = |epoch: Epoch| {
+        let holders = epoch.holders(roster);
+        let is_held = holders.iter().any(|node| roster.is_current(node));
+        let gone = holders.into_iter().filter(|node| !roster.is_current(node)).collect::<Vec<_>>();
+        (epoch.id, (gone, is_held))
+    };
+    let epochs: BTreeMap<_, _> = epochs(replica).map(gone).collect();
+    let mut exposed = Vec::new();
+    // The settings, and the keys for the codes of users.
+    for (path, document) in replica.documents("").chain(replica.documents("@access/user/")) {
+        for (field, value, _) in document.fields() {
+            let Some(id) = epoch_of(value) else { continue };
+            let to = match epochs.get(&id) {
+                Some((gone, true)) if gone.is_empty() => continue,
+                Some((gone, true)) => gone.clone(),
+                _ => Vec::new(),
+            };
+            exposed.push(Exposed { path: path.clone(), field: field.clone(), to });
+        }
+    }
+    exposed
+}

@@ -1,0 +1,945 @@
+//! A change: one signed write to one document, the unit that is stored, replicated and shown.
+//!
+//! What was signed stays as it is, byte for byte, so that what a newer version put in a change passes
+//! through an older node unharmed. On the wire and on disk a change is `version (1 byte) | signature
+//! (66 bytes and more, see [`signing`]) | length of the body (4 bytes, most significant first) | body
+//! (MessagePack) | values (MessagePack)`.
+//!
+//! The signature covers the key of the change and the SHA-256 of its body. A value of more than
+//! [`INLINE_BYTES_MAX`] stands behind the body, which holds its SHA-256: so a value that another change
+//! superseded can be left out later, and what remains is still signed by its writer. A change with a
+//! value left out is *abridged*.
+//!
+//! Each change names the hash of its writer's change before it. So whoever gives one number to two
+//! changes is found out by the next one.
+//!
+//! In memory a change is kept once, as what it says. Its bytes are made again from that when they are
+//! needed. Only where this does not give the same bytes are these kept, too.
+
+mod glance;
+mod signing;
+mod testimony;
+mod trial;
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
+use std::{fmt, mem};
+
+use peerage_types::codec::{self, DecodeError};
+use peerage_types::hash::sha256;
+use peerage_types::id::DataCenterId;
+use peerage_types::identity::{BadSignature, Keypair, SIGNATURE_LEN};
+use peerage_types::time::Hlc;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_bytes::{ByteArray, ByteBuf, Bytes};
+use serde_json::Value;
+
+use super::FIELDS_MAX;
+use super::commit::CommitRange;
+use super::path::{Field, Path};
+use super::recent::Recent;
+use super::small_map::{SmallMap, SmallSet};
+use super::vector::{Dot, SEQ_MAX, Writer};
+
+pub use glance::Glance;
+pub use signing::Checked;
+pub(super) use signing::SIGNED_TOGETHER_MAX;
+use signing::{Hash, PATH_BYTES_MAX, Signature};
+pub(super) use testimony::{QUOTED, TWICE};
+pub use trial::{TRIAL_MAX, Trial};
+
+/// The version of the envelope. A change with another is refused, for its signature could not be
+/// checked.
+const VERSION: u8 = 1;
+
+/// How large a change may be, envelope included. A document is at most
+/// [`super::DOCUMENT_BYTES_MAX`], and one change can write all of it; the rest is names, dots and
+/// hashes.
+pub const CHANGE_BYTES_MAX: usize = super::DOCUMENT_BYTES_MAX + 512 * 1024;
+
+/// How many bytes a change has at most where it was signed together with others.
+pub(super) const ENCODED_BYTES_MAX: usize = CHANGE_BYTES_MAX + 256;
+
+/// How large a change to the record of a member, of an invitation or of the Data Center may be.
+/// Members show each other such changes when they meet.
+pub const RECORD_CHANGE_BYTES_MAX: usize = 8 * 1024;
+
+/// How many changes one change names as seen at most.
+pub const NAMED_MAX: usize = 16_384;
+
+/// As [`NAMED_MAX`], for the records that [`RECORD_CHANGE_BYTES_MAX`] bounds.
+pub const RECORD_NAMED_MAX: usize = 64;
+
+/// Up to how many bytes of MessagePack a value stands in the signed body itself. A larger one
+/// stands behind the body; where it is left out, its hash still takes 32 bytes.
+pub const INLINE_BYTES_MAX: usize = 64;
+
+/// A value that stands behind the body.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Apart {
+    /// The SHA-256 of its MessagePack.
+    hash: ByteArray<32>,
+    /// By how many bytes the change gets smaller without it; 0 where it is left out.
+    #[serde(skip)]
+    weight: usize,
+}
+
+impl Apart {
+    fn of(value: &[u8]) -> Self {
+        Self { hash: hash(value), weight: weight(value.len()) }
+    }
+}
+
+/// The last millisecond of the year 9999. No right clock shows a later time.
+pub(super) const WALL_MS_MAX: u64 = 253_402_300_799_999;
+
+/// The time of a change, and its key, which decides where two changes have one time: a total order.
+/// No two changes have one stamp, whatever times their writers give them.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Stamp {
+    /// The hybrid logical time.
+    pub at: Hlc,
+    /// Who wrote it, and which of that writer's changes it is.
+    pub dot: Dot,
+}
+
+impl fmt::Display for Stamp {
+    /// The form that history shows and `revert` takes: the time, then the first digits of node and
+    /// incarnation. It tells the changes of one document apart, but a stamp cannot be read back
+    /// from it.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Writer { node, incarnation } = self.dot.writer;
+        write!(f, "{:016x}-{}{:04x}", self.at.0, node.short(), incarnation >> 48)
+    }
+}
+
+impl fmt::Debug for Stamp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}@{:?}", self.at, self.dot)
+    }
+}
+
+/// Who asked for a change, and by which door.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Actor {
+    /// A user of the host, or of the Data Center: `root`.
+    pub who: String,
+    /// The door: `socket`, `join`, `agent`.
+    pub via: String,
+}
+
+thread_local! {
+    /// Many changes have the same actor.
+    static ACTORS: RefCell<Recent<Arc<Actor>>> = const { RefCell::new(Recent::new()) };
+}
+
+impl Actor {
+    /// The agent itself, where nobody asked it.
+    pub fn agent() -> Self {
+        Self { who: "peerage".into(), via: "agent".into() }
+    }
+
+    /// The actor, in one place in memory for all of its changes that come one after the other.
+    pub(super) fn shared(self) -> Arc<Self> {
+        let known = |known: &Arc<Self>| **known == self;
+        let new = || Ok::<_, Infallible>(Arc::new(self.clone()));
+        let Ok(actor) = ACTORS.with_borrow_mut(|actors| actors.find_or(known, new));
+        actor
+    }
+}
+
+/// What stands for a change: the first 16 bytes of the SHA-256 of its body. To find two changes with
+/// the same ones takes some 2^64 attempts.
+pub type ChangeHash = ByteArray<16>;
+
+/// What a change says.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Change {
+    /// The Data Center for which it was made; nodes of another one do not take it.
+    #[serde(rename = "dc")]
+    pub datacenter: DataCenterId,
+    /// Its writer, and its number among that writer's changes.
+    pub dot: Dot,
+    /// The [hash](SignedChange::hash) of its writer's change before it; none in the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before: Option<ChangeHash>,
+    /// When it was made.
+    pub at: Hlc,
+    /// The document that it writes to.
+    pub path: Path,
+    /// The fields that it sets, except those whose values this copy leaves out. In the body are only
+    /// the small values.
+    #[serde(default, skip_serializing_if = "has_no_small", serialize_with = "only_small")]
+    pub set: SmallMap<Field, Value>,
+    /// The hashes of the values that stand behind the body, or are left out.
+    #[serde(default, skip_serializing_if = "SmallMap::is_empty")]
+    pub(super) apart: SmallMap<Field, Apart>,
+    /// The fields that it takes away.
+    #[serde(default, skip_serializing_if = "SmallSet::is_empty")]
+    pub unset: SmallSet<Field>,
+    /// Whether it removes the document: all that its writer saw, and concurrent writes that are not
+    /// later.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub remove: bool,
+    /// For each field that it touches, the changes that its writer saw there and supersedes. It
+    /// names the latest change of each writer, which stands for that writer's earlier ones. A
+    /// change that is not named so was not seen, and stays as a conflict.
+    #[serde(default, skip_serializing_if = "SmallMap::is_empty")]
+    pub based_on: SmallMap<Field, Box<[Dot]>>,
+    /// The removals of the document that its writer saw: of each writer the latest.
+    #[serde(default, skip_serializing_if = "<[Dot]>::is_empty")]
+    pub removals_seen: Box<[Dot]>,
+    /// For a removal: the other removals that it replaces, of each writer the latest; `None` where
+    /// these are `removals_seen`. Its writer may know of another removal only by a write that had
+    /// seen it. It then does not know what that removal superseded, and so cannot replace it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub takes_over: Option<Box<[Dot]>>,
+    /// Which of its writer's changes were written together with it; none where it was written alone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<CommitRange>,
+    /// Where it takes itself back: when, and to what.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trial: Option<Box<Trial>>,
+    /// Who asked for it.
+    #[serde(serialize_with = "plain", deserialize_with = "shared")]
+    pub actor: Arc<Actor>,
+}
+
+fn plain<S: Serializer>(actor: &Arc<Actor>, serializer: S) -> Result<S::Ok, S::Error> {
+    actor.as_ref().serialize(serializer)
+}
+
+fn shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<Actor>, D::Error> {
+    Actor::deserialize(deserializer).map(Actor::shared)
+}
+
+/// Whether a value stands in the body.
+fn is_small(value: &Value) -> bool {
+    value.as_str().is_none_or(|text| text.len() < INLINE_BYTES_MAX)
+        && codec::fits(value, &mut [0; INLINE_BYTES_MAX])
+}
+
+fn has_no_small(set: &SmallMap<Field, Value>) -> bool {
+    !set.values().any(is_small)
+}
+
+fn only_small<S: Serializer>(set: &SmallMap<Field, Value>, to: S) -> Result<S::Ok, S::Error> {
+    let small: Vec<_> = set.iter().filter(|(_, value)| is_small(value)).collect();
+    to.collect_map(small)
+}
+
+/// The field of these records that a change may take away. All others stay, or one member could put
+/// another out by taking its admission away, and nobody would see a removal.
+const PASSING_FIELD: &str = "seen";
+
+/// Whether changes to this document are bounded by [`RECORD_CHANGE_BYTES_MAX`].
+pub(super) fn is_small_record(path: &Path) -> bool {
+    ["@member/", "@invite/", "@datacenter"].iter().any(|kind| path.as_str().starts_with(kind))
+}
+
+/// How many changes a change to this document names as seen at most.
+pub(super) fn named_max(path: &Path) -> usize {
+    if is_small_record(path) { RECORD_NAMED_MAX } else { NAMED_MAX }
+}
+
+impl Change {
+    /// The time and the key of the change.
+    pub fn stamp(&self) -> Stamp {
+        Stamp { at: self.at, dot: self.dot }
+    }
+
+    /// The fields that it set to values which this copy leaves out.
+    pub fn left_out(&self) -> impl Iterator<Item = &Field> {
+        self.apart.keys().filter(|field| !self.set.contains_key(*field))
+    }
+
+    /// All changes that it names as seen.
+    pub(super) fn names(&self) -> impl Iterator<Item = &Dot> {
+        let removals = self.removals_seen.iter().chain(self.takes_over.iter().flatten());
+        self.based_on.values().flatten().chain(removals)
+    }
+
+    /// The fields that it set or took away, those included whose values this copy leaves out.
+    pub fn touched(&self) -> impl Iterator<Item = &Field> {
+        self.set.keys().chain(&self.unset).chain(self.left_out())
+    }
+}
+
+/// Why bytes are no change that may be merged. It is the sender's fault, or the disk's.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ChangeError {
+    /// Cut off, or of a version whose envelope is unknown.
+    #[error("no change of version {VERSION}")]
+    Envelope,
+    /// The body does not read.
+    #[error("the body of a change is {0}")]
+    Body(#[from] DecodeError),
+    /// Not signed by the node that it names.
+    #[error(transparent)]
+    Signature(#[from] BadSignature),
+    /// A number or a time that no change has, or a value that nests too deep.
+    #[error("a change says {0}")]
+    Content(&'static str),
+}
+
+/// What is left of a change that was forgotten: by its signature it shows that its writer has written
+/// so many changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tally {
+    /// The change.
+    #[serde(rename = "d")]
+    pub dot: Dot,
+    /// The SHA-256 of its body.
+    #[serde(rename = "h")]
+    body: ByteArray<32>,
+    #[serde(rename = "s")]
+    signature: Signature,
+}
+
+impl Tally {
+    /// Whether the writer signed it, in that Data Center.
+    pub fn is_signed(&self, datacenter: DataCenterId) -> bool {
+        self.signature.check(datacenter, &self.dot, &self.body, &mut Checked::default()).is_ok()
+    }
+
+    /// The [hash](SignedChange::hash) of the change.
+    pub(super) fn hash(&self) -> ChangeHash {
+        short(&self.body)
+    }
+
+    /// Its binary form.
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(self)
+    }
+
+    /// Reads the binary form.
+    ///
+    /// # Errors
+    /// [`DecodeError`], for bytes of any content.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        codec::decode(bytes, TALLY_BYTES_MAX)
+    }
+}
+
+/// How large an encoded tally may be.
+const TALLY_BYTES_MAX: usize = 512;
+
+/// A change of which it is known that its writer signed it. Cloning shares it.
+///
+/// A change that this process writes is signed a moment later, together with those that it writes
+/// meanwhile ([`sign_all`]), and before anybody gets its bytes.
+#[derive(Clone)]
+pub struct SignedChange(Arc<Signed>);
+
+struct Signed {
+    change: Change,
+    /// The hash of its body.
+    hash: Hash,
+    signature: OnceLock<Signature>,
+    /// How many bytes the change takes where it was signed alone.
+    size: u32,
+    /// The bytes on the wire and on disk, where they cannot be made again from `change`: a newer
+    /// version wrote them.
+    bytes: Option<Arc<[u8]>>,
+    /// The change that it quotes ([`testimony`]).
+    quoted: Option<SignedChange>,
+}
+
+/// Signs changes of one writer, whose numbers follow on each other.
+pub(super) fn sign_all(changes: &[SignedChange], key: &Keypair) {
+    for together in changes.chunks(SIGNED_TOGETHER_MAX) {
+        let first = &together[0];
+        let bodies = Vec::from_iter(together.iter().map(|change| change.0.hash));
+        let signatures = Signature::of_all(key, first.datacenter, &first.dot, &bodies);
+        for (change, signature) in together.iter().zip(signatures) {
+            let _ = change.0.signature.set(signature);
+        }
+    }
+}
+
+/// The same changes of the node with this key, under as few signatures as possible. Its body alone
+/// makes a change, so the old and the new form are one change to every node.
+pub(super) fn signed_anew(changes: &[SignedChange], key: &Keypair) -> Vec<SignedChange> {
+    let unsigned = |SignedChange(old): &SignedChange| {
+        let (change, bytes, quoted) = (old.change.clone(), old.bytes.clone(), old.quoted.clone());
+        let (hash, size, signature) = (old.hash, old.size, OnceLock::new());
+        SignedChange(Arc::new(Signed { change, hash, signature, size, bytes, quoted }))
+    };
+    let changes: Vec<SignedChange> = changes.iter().map(unsigned).collect();
+    let follows = |a: &SignedChange, b: &SignedChange| {
+        a.dot.writer == b.dot.writer && a.dot.seq + 1 == b.dot.seq
+    };
+    changes.chunk_by(follows).for_each(|together| sign_all(together, key));
+    changes
+}
+
+impl SignedChange {
+    /// A change that has all its values, and is to be signed with [`sign_all`].
+    pub(super) fn unsigned(mut change: Change) -> Self {
+        let large = change.set.iter().filter(|(_, value)| !is_small(value));
+        let apart = |value| Apart::of(&codec::encode(value));
+        change.apart = large.map(|(field, value)| (field.clone(), apart(value))).collect();
+        let body = codec::encode(&change);
+        let (hash, size) = (body_hash(&body), size(&body, &change));
+        let (signature, quoted) = (OnceLock::new(), change.read_quoted());
+        Self(Arc::new(Signed { change, hash, signature, size, bytes: None, quoted }))
+    }
+
+    /// Signs a change that has all its values. The key must be that of the writer's node.
+    #[cfg(test)]
+    pub(super) fn sign(change: Change, key: &Keypair) -> Self {
+        debug_assert_eq!(change.dot.writer.node, key.node_id());
+        let change = Self::unsigned(change);
+        sign_all(std::slice::from_ref(&change), key);
+        change
+    }
+
+    /// The change that was read from these bytes, with these values behind its body, which has that hash.
+    fn of(change: Change, envelope: Envelope, values: &[Behind], hash: Hash, bytes: &[u8]) -> Self {
+        // Fields that this version does not know take room as all others.
+        let size = size(envelope.body, &change);
+        let is_as_ours = |(field, bytes): (&Field, &Behind)| {
+            change
+                .set
+                .get(field)
+                .zip(*bytes)
+                .is_none_or(|(value, bytes)| codec::is_form_of(value, bytes))
+        };
+        // The rest of the bytes has one form only.
+        let is_same = codec::is_form_of(&change, envelope.body)
+            && change.apart.keys().zip(values).all(is_as_ours);
+        let signature = envelope.signature.into();
+        let bytes = (!is_same).then(|| bytes.into());
+        let quoted = change.read_quoted();
+        Self(Arc::new(Signed { change, hash, signature, size, bytes, quoted }))
+    }
+
+    /// Reads a change that came from elsewhere, and checks its signature and its values.
+    ///
+    /// # Errors
+    /// [`ChangeError`], for bytes of any content; never a panic.
+    pub fn verify(bytes: Arc<[u8]>) -> Result<Self, ChangeError> {
+        Self::verify_next(&bytes, &mut Checked::default())
+    }
+
+    /// As [`verify`](Self::verify), for the next one of several changes: some of them may be signed
+    /// together.
+    ///
+    /// # Errors
+    /// [`ChangeError`], for bytes of any content; never a panic.
+    pub fn verify_next(bytes: &[u8], checked: &mut Checked) -> Result<Self, ChangeError> {
+        let (envelope, values) = Envelope::of(bytes)?;
+        let (change, values) = read(envelope.body, values)?;
+        let body = body_hash(envelope.body);
+        envelope.signature.check(change.datacenter, &change.dot, &body, checked)?;
+        let is_other = |(said, value): (&Apart, &Behind)| {
+            value.as_ref().is_some_and(|value| said.hash != hash(value))
+        };
+        if change.apart.values().zip(&values).any(is_other) {
+            return Err(ChangeError::Content("a value that its writer did not sign"));
+        }
+        let change = Self::of(change, envelope, &values, body, bytes);
+        change.check()?;
+        Ok(change)
+    }
+
+    /// Whether every node takes the change, whatever else it holds: it is within all bounds that the
+    /// change alone decides.
+    ///
+    /// # Errors
+    /// [`ChangeError`]: which bound it exceeds.
+    pub(super) fn check(&self) -> Result<(), ChangeError> {
+        let change = &**self;
+        check(change)?;
+        let size_max = match is_small_record(&change.path) {
+            true if change.is_testimony() => 2 * RECORD_CHANGE_BYTES_MAX,
+            true => RECORD_CHANGE_BYTES_MAX,
+            false => CHANGE_BYTES_MAX,
+        };
+        if self.size_bytes() > size_max {
+            return Err(ChangeError::Content("more than fits into one change"));
+        }
+        let ends = |field: &Field| field.as_str() != PASSING_FIELD;
+        if is_small_record(&change.path) && (change.remove || change.unset.iter().any(ends)) {
+            return Err(ChangeError::Content("that a record of the Data Center ends"));
+        }
+        if change.names().count() > named_max(&change.path) {
+            return Err(ChangeError::Content("that it saw more changes than one change names"));
+        }
+        if change.set.len() > FIELDS_MAX {
+            return Err(ChangeError::Content("more fields than a document has"));
+        }
+        if change.is_testimony() && !change.has_true_testimony() {
+            return Err(ChangeError::Content("of a member what that member did not sign"));
+        }
+        Ok(())
+    }
+
+    /// Reads a change that was verified before it was stored on this disk.
+    ///
+    /// # Errors
+    /// [`ChangeError`] where the bytes do not read; neither signature nor values are checked.
+    pub fn trust(bytes: Arc<[u8]>) -> Result<Self, ChangeError> {
+        let (envelope, values) = Envelope::of(&bytes)?;
+        let (change, values) = read(envelope.body, values)?;
+        let body = body_hash(envelope.body);
+        Ok(Self::of(change, envelope, &values, body, &bytes))
+    }
+
+    /// The same change without the values of these fields, as far as they can be left out.
+    pub(super) fn without(&self, fields: &BTreeSet<Field>) -> Self {
+        let bytes = self.bytes();
+        let (envelope, values) = Envelope::of(&bytes).expect("it was read before");
+        let (_, mut values) = read(envelope.body, values).expect("it was read before");
+        for (field, value) in self.apart.keys().zip(&mut values) {
+            if fields.contains(field) {
+                *value = None;
+            }
+        }
+        Self::trust(envelope.with(&values).into()).expect("any of the values can be left out")
+    }
+
+    /// The change that it quotes.
+    pub(super) fn quoted(&self) -> Option<&Self> {
+        self.0.quoted.as_ref()
+    }
+
+    /// What stands for the change in the next one of its writer.
+    pub fn hash(&self) -> ChangeHash {
+        short(&self.0.hash)
+    }
+
+    /// A number for the change, which its content decides. The sum of the numbers of several changes
+    /// stands for all of them, in whatever order they came and went.
+    pub(super) fn mark(&self) -> u64 {
+        u64::from_be_bytes(*self.0.hash.first_chunk().expect("it has 32 bytes"))
+    }
+
+    /// As [`mark`](Self::mark), with a salt: who does not know the salt cannot make two changes that have
+    /// the same number.
+    pub(super) fn salted_mark(&self, salt: u64) -> u64 {
+        let hash = sha256(&[&salt.to_be_bytes(), &*self.hash()]);
+        u64::from_be_bytes(*hash.first_chunk().expect("it has 32 bytes"))
+    }
+
+    /// What is to be kept of the change when it is forgotten.
+    pub(super) fn tally(&self) -> Tally {
+        let signature = self.signature().clone();
+        Tally { dot: self.dot, body: ByteArray::new(self.0.hash), signature }
+    }
+
+    fn signature(&self) -> &Signature {
+        self.0.signature.get().expect("it is signed before anybody gets its bytes")
+    }
+
+    /// Whether both are one change. One of them may leave values out.
+    pub(super) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0) || self.dot == other.dot && self.hash() == other.hash()
+    }
+
+    /// By how many bytes it gets smaller without the value of a field; 0 where that cannot be left
+    /// out.
+    pub fn weight(&self, field: &Field) -> usize {
+        self.apart.get(field).map_or(0, |apart| apart.weight)
+    }
+
+    /// The bytes to store and to send. Each call makes them anew.
+    ///
+    /// # Panics
+    /// Where the change was written a moment ago and is not signed yet: see [`sign_all`].
+    pub fn bytes(&self) -> Arc<[u8]> {
+        self.0.bytes.clone().unwrap_or_else(|| self.encoded().into())
+    }
+
+    /// As [`bytes`](Self::bytes), for whoever puts them into something larger.
+    ///
+    /// # Panics
+    /// As [`bytes`](Self::bytes).
+    pub fn encoded(&self) -> Vec<u8> {
+        if let Some(bytes) = &self.0.bytes {
+            return bytes.to_vec();
+        }
+        let mut bytes = Vec::with_capacity(self.size_bytes() + PATH_BYTES_MAX);
+        let body = |bytes: &mut Vec<u8>| codec::append(bytes, &self.0.change);
+        append(&mut bytes, self.signature(), body, &values_behind(self));
+        bytes
+    }
+
+    /// How many bytes there are to store and to send, without those that show with which others the
+    /// change was signed: up to 192 more.
+    pub fn size_bytes(&self) -> usize {
+        self.0.size as usize
+    }
+}
+
+/// How many bytes a change has that is signed alone.
+fn size(body: &[u8], change: &Change) -> u32 {
+    // See "array format family" in the specification of MessagePack, and `weight`.
+    let head = match change.apart.len() {
+        0 => 0,
+        1..16 => 1,
+        _ => 3,
+    };
+    let values: usize = change.apart.values().map(|apart| apart.weight + 1).sum();
+    let size = HEAD_BYTES + body.len() + head + values;
+    u32::try_from(size).expect("the bounds of a document are far less")
+}
+
+/// How many bytes stand before the body of a change that is signed alone.
+const HEAD_BYTES: usize = 1 + 2 + SIGNATURE_LEN + 4;
+
+/// The values that stand behind the body, in the order of `apart`.
+fn values_behind(change: &Change) -> Vec<Option<ByteBuf>> {
+    let value = |(field, apart): (&Field, &Apart)| {
+        let mut bytes = Vec::with_capacity(apart.weight + 1);
+        codec::append(&mut bytes, change.set.get(field)?);
+        Some(bytes.into())
+    };
+    change.apart.iter().map(value).collect()
+}
+
+impl std::ops::Deref for SignedChange {
+    type Target = Change;
+
+    fn deref(&self) -> &Change {
+        &self.0.change
+    }
+}
+
+impl fmt::Debug for SignedChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} {} {:?}", self.dot, self.path, self.stamp())
+    }
+}
+
+/// The MessagePack of a value behind the body; none where it is left out.
+type Behind<'b> = Option<&'b Bytes>;
+
+/// The parts that a change's bytes have before the values.
+struct Envelope<'a> {
+    signature: Signature,
+    body: &'a [u8],
+}
+
+impl<'a> Envelope<'a> {
+    /// Splits bytes into the envelope and the values behind the body.
+    fn of(bytes: &'a [u8]) -> Result<(Self, &'a [u8]), ChangeError> {
+        let parts = || {
+            let (&VERSION, rest) = bytes.split_first()? else { return None };
+            let (signature, rest) = Signature::split(rest)?;
+            let (length, rest) = rest.split_first_chunk()?;
+            let (body, values) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+            Some((Self { signature, body }, values))
+        };
+        let parts = if bytes.len() <= ENCODED_BYTES_MAX { parts() } else { None };
+        parts.ok_or(ChangeError::Envelope)
+    }
+
+    /// The bytes of a change with these values.
+    fn with(&self, values: &[Behind]) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        append(&mut bytes, &self.signature, |bytes| bytes.extend_from_slice(self.body), values);
+        bytes
+    }
+}
+
+/// Appends the bytes of a change. `body` appends its body.
+fn append(
+    bytes: &mut Vec<u8>,
+    signature: &Signature,
+    body: impl FnOnce(&mut Vec<u8>),
+    values: &[impl Serialize],
+) {
+    bytes.push(VERSION);
+    signature.append(bytes);
+    bytes.extend_from_slice(&[0; 4]);
+    let start = bytes.len();
+    body(bytes);
+    let length = u32::try_from(bytes.len() - start).expect("the bounds of a document are far less");
+    bytes[start - 4..start].copy_from_slice(&length.to_be_bytes());
+    if !values.is_empty() {
+        codec::append(bytes, &values);
+    }
+}
+
+/// Reads body and values. Answers with the change, and the MessagePack of each value, in the order
+/// of `apart`.
+fn read<'b>(body: &[u8], behind: &'b [u8]) -> Result<(Change, Vec<Behind<'b>>), ChangeError> {
+    let mut change = codec::decode::<Change>(body, CHANGE_BYTES_MAX)?;
+    let values: Vec<Behind> = match behind {
+        [] => Vec::new(),
+        behind => codec::decode(behind, CHANGE_BYTES_MAX)?,
+    };
+    if values.len() != change.apart.len() {
+        return Err(ChangeError::Content("more or fewer values than it has hashes of"));
+    }
+    // In any other encoding the change might grow when a value is left out.
+    if values.is_empty() != behind.is_empty()
+        || !values.is_empty() && !codec::is_form_of(&values, behind)
+    {
+        return Err(ChangeError::Content("values in a form that no writer gives them"));
+    }
+    if change.apart.keys().any(|field| change.set.contains_key(field)) {
+        return Err(ChangeError::Content("two values of one field"));
+    }
+    let mut set = Vec::with_capacity(change.set.len() + values.len());
+    set.extend(mem::take(&mut change.set));
+    for ((field, apart), value) in change.apart.iter_mut().zip(&values) {
+        if let Some(value) = value {
+            apart.weight = weight(value.len());
+            set.push((field.clone(), codec::decode(value, CHANGE_BYTES_MAX)?));
+        }
+    }
+    change.set = set.into_iter().collect();
+    check(&change)?;
+    Ok((change, values))
+}
+
+/// Whether a change says only what a change can say.
+fn check(change: &Change) -> Result<(), ChangeError> {
+    if !saw_what_it_could(change) {
+        return Err(ChangeError::Content("that it saw what it does not touch, or itself"));
+    }
+    if change.dot.seq == 0 || change.dot.seq > SEQ_MAX {
+        return Err(ChangeError::Content("a number that no change of a writer has"));
+    }
+    if change.before.is_some() != (change.dot.seq > 1) {
+        return Err(ChangeError::Content("not which change of its writer was before it"));
+    }
+    if change.commit.is_some_and(|commit| !commit.fits(change.dot.seq)) {
+        return Err(ChangeError::Content("that it belongs to a commit which it cannot be of"));
+    }
+    if change.at.wall_ms() > WALL_MS_MAX {
+        return Err(ChangeError::Content("that it was made after the year 9999"));
+    }
+    if change.set.values().any(|value| codec::json_depth(value) > codec::JSON_DEPTH_MAX) {
+        return Err(ChangeError::Content("a value that nests too deep"));
+    }
+    match change.trial.as_ref().and_then(|trial| trial.fault(change)) {
+        Some(fault) => Err(ChangeError::Content(fault)),
+        None => Ok(()),
+    }
+}
+
+/// Whether a change supersedes only in fields that it touches, and names only changes that its
+/// writer can have seen: of its own, only earlier ones. Each writer is named once, in the order of
+/// the writers.
+fn saw_what_it_could(change: &Change) -> bool {
+    let before = |dot: &Dot| dot.writer != change.dot.writer || dot.seq < change.dot.seq;
+    let touches = |field: &Field| {
+        let sets = change.set.contains_key(field) || change.apart.contains_key(field);
+        change.remove || sets || change.unset.contains(field)
+    };
+    let removals = [Some(&change.removals_seen), change.takes_over.as_ref()];
+    let mut contexts = change.based_on.values().chain(removals.into_iter().flatten());
+    if !contexts.all(|dots| dots.is_sorted_by(|a, b| a.writer < b.writer)) {
+        return false;
+    }
+    let seen = change.removals_seen.iter().chain(change.takes_over.iter().flatten());
+    change.based_on.keys().all(touches)
+        && change.based_on.values().flatten().chain(seen).all(before)
+}
+
+/// The hash of a body: a leaf of the tree that is signed. RFC 6962 begins it so, and no other node of
+/// the tree.
+fn body_hash(body: &[u8]) -> Hash {
+    sha256(&[&[0], body])
+}
+
+fn short(hash: &Hash) -> ChangeHash {
+    ByteArray::new(*hash.first_chunk().expect("a SHA-256 has 32 bytes"))
+}
+
+fn hash(value: &[u8]) -> ByteArray<32> {
+    ByteArray::new(sha256(&[value]))
+}
+
+/// How many bytes a change saves that leaves out a value of this length: the value and its head,
+/// less one byte, which marks it as left out. See "bin format family" in the specification of
+/// MessagePack.
+fn weight(length: usize) -> usize {
+    let head = match length {
+        0..0x100 => 2,
+        0x100..0x1_0000 => 3,
+        _ => 5,
+    };
+    head + length - 1
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_types::id::NodeId;
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    use super::*;
+
+    pub(super) fn sample(key: &Keypair) -> Change {
+        Change {
+            datacenter: DataCenterId([9; 16]),
+            dot: Dot { writer: Writer { node: key.node_id(), incarnation: 5 }, seq: 3 },
+            before: Some(ByteArray::new([7; 16])),
+            at: Hlc::at(1_700_000_000_000),
+            path: "storage/nas1".parse().unwrap(),
+            set: [
+                ("server".parse().unwrap(), json!({"host": "10.0.0.9", "ports": [1, 2]})),
+                ("export".parse().unwrap(), json!("/srv/".repeat(20))),
+            ]
+            .into(),
+            apart: SmallMap::default(),
+            unset: ["old".parse().unwrap()].into(),
+            remove: false,
+            based_on: SmallMap::default(),
+            removals_seen: Box::default(),
+            takes_over: None,
+            commit: None,
+            trial: None,
+            actor: Arc::new(Actor { who: "root".into(), via: "socket".into() }),
+        }
+    }
+
+    #[test]
+    fn a_change_reads_back_and_any_altered_byte_shows() {
+        let key = Keypair::from_seed([1; 32]);
+        let signed = SignedChange::sign(sample(&key), &key);
+        let read = SignedChange::verify(signed.bytes()).unwrap();
+        assert_eq!(*read, *signed);
+        assert!(read.0.bytes.is_none() && signed.0.bytes.is_none(), "a change is kept once");
+        for at in 0..signed.bytes().len() {
+            let mut bytes = signed.bytes().to_vec();
+            bytes[at] ^= 0x20;
+            assert!(SignedChange::verify(bytes.into()).is_err(), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn a_field_of_a_newer_version_is_signed_kept_and_passed_on() {
+        #[derive(Serialize)]
+        struct Newer {
+            #[serde(flatten)]
+            change: Change,
+            colour: &'static str,
+        }
+        let key = Keypair::from_seed([1; 32]);
+        let mut change = sample(&key);
+        change.set = change.set.into_iter().filter(|(_, value)| value.is_object()).collect();
+        let body = codec::encode(&Newer { change: change.clone(), colour: "blue" });
+        let hashes = [body_hash(&body)];
+        let mut signature = Signature::of_all(&key, change.datacenter, &change.dot, &hashes);
+        let signature = signature.pop().unwrap();
+        let bytes: Arc<[u8]> = Envelope { signature, body: &body }.with(&[]).into();
+        let read = SignedChange::verify(bytes.clone()).unwrap();
+        assert_eq!(*read, change);
+        assert_eq!(read.bytes(), bytes);
+        assert_eq!(
+            read.size_bytes(),
+            bytes.len(),
+            "or a flood of such fields would count for nothing"
+        );
+    }
+
+    /// The golden file holds two changes that were signed together, one per line, as hex.
+    #[test]
+    fn golden_changes_read_and_are_what_we_still_write() {
+        let key = Keypair::from_seed([1; 32]);
+        let first = SignedChange::unsigned(sample(&key));
+        let named = Dot { writer: Writer { node: NodeId([2; 32]), incarnation: 6 }, seq: 4 };
+        let second = SignedChange::unsigned(Change {
+            dot: Dot { seq: first.dot.seq + 1, ..first.dot },
+            before: Some(first.hash()),
+            set: SmallMap::default(),
+            unset: SmallSet::default(),
+            remove: true,
+            based_on: [("old".parse().unwrap(), Box::from([named]))].into_iter().collect(),
+            removals_seen: Box::from([named]),
+            takes_over: Some(Box::default()),
+            commit: Some((3, 4).into()),
+            ..sample(&key)
+        });
+        let changes = [first, second];
+        sign_all(&changes, &key);
+        let hex = |change: &SignedChange| data_encoding::HEXLOWER.encode(&change.bytes());
+        let written = changes.each_ref().map(hex);
+        let golden: Vec<&str> = include_str!("golden/changes.hex").lines().collect();
+        assert!(golden == written, "now:\n{}", written.join("\n"));
+        for (line, change) in golden.into_iter().zip(&changes) {
+            let bytes = data_encoding::HEXLOWER.decode(line.as_bytes()).unwrap();
+            let read = SignedChange::verify(bytes.into()).unwrap();
+            assert_eq!(*read, **change);
+        }
+    }
+
+    #[test]
+    fn what_no_writer_says_is_refused_though_it_is_signed() {
+        let key = Keypair::from_seed([1; 32]);
+        let mut late = sample(&key);
+        late.at = Hlc(u64::MAX);
+        let mut last = sample(&key);
+        last.dot.seq = u64::MAX;
+        let mut none = sample(&key);
+        none.dot.seq = 0;
+        let mut other = sample(&key);
+        other.commit = Some((4, 5).into());
+        for change in [late, last, none, other] {
+            let bytes = SignedChange::sign(change, &key).bytes();
+            assert!(matches!(SignedChange::verify(bytes), Err(ChangeError::Content(_))));
+        }
+    }
+
+    #[test]
+    fn a_change_without_a_large_value_is_still_signed_by_its_writer() {
+        let key = Keypair::from_seed([1; 32]);
+        let whole = SignedChange::sign(sample(&key), &key);
+        let (small, large): (Field, Field) = ("server".parse().unwrap(), "export".parse().unwrap());
+        let weight = whole.weight(&large);
+        assert!(weight > 100 && whole.weight(&small) == 0);
+        let abridged = whole.without(&[small.clone(), large.clone()].into());
+        assert_eq!(abridged.bytes().len() + weight, whole.bytes().len());
+        assert_eq!(abridged.weight(&large), 0);
+        let read = SignedChange::verify(abridged.bytes()).unwrap();
+        assert_eq!(*read, *abridged);
+        assert!(read.set.contains_key(&small), "a small value stays");
+        assert_eq!(read.left_out().collect::<Vec<_>>(), [&large]);
+        assert_eq!(read.touched().count(), whole.touched().count());
+        let again = abridged.without(&[large].into());
+        assert_eq!(again.bytes(), abridged.bytes());
+    }
+
+    #[test]
+    fn the_size_is_that_of_the_bytes_however_many_values_there_are() {
+        let key = Keypair::from_seed([1; 32]);
+        for (count, length) in [(0, 0), (1, 70), (15, 300), (16, 70), (40, 20_000)] {
+            let mut change = sample(&key);
+            let value = |n| (format!("f{n}").parse().unwrap(), json!("x".repeat(length)));
+            change.set = (0..count).map(value).collect();
+            let whole = SignedChange::sign(change, &key);
+            assert_eq!(whole.size_bytes(), whole.bytes().len(), "{count}");
+            let some = whole.apart.keys().take(3).cloned().collect();
+            let abridged = whole.without(&some);
+            assert_eq!(abridged.size_bytes(), abridged.bytes().len(), "{count}");
+        }
+    }
+
+    #[test]
+    fn values_that_their_writer_did_not_sign_are_refused() {
+        let key = Keypair::from_seed([1; 32]);
+        let whole = SignedChange::sign(sample(&key), &key);
+        let bytes = whole.bytes();
+        let (envelope, _) = Envelope::of(&bytes).unwrap();
+        let other = codec::encode(&json!("other"));
+        for values in [vec![Some(Bytes::new(&other))], vec![], vec![None, None]] {
+            let bytes = envelope.with(&values).into();
+            assert!(matches!(SignedChange::verify(bytes), Err(ChangeError::Content(_))));
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn arbitrary_bytes_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..600)) {
+            prop_assert!(SignedChange::verify(bytes.into()).is_err());
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! Cuts, as a replica proposes, judges and adds them. What they are for: see [`super::floor`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, Range};
+use std::sync::Arc;
+
+use peerage_types::id::NodeId;
+use peerage_types::time::Now;
+use serde::{Deserialize, Serialize};
+
+use super::floor::{Agreed, Closing, Consent, Cut, Floor, MARKERS_MAX, NAMED_MAX};
+use super::path::Path;
+use super::vector::{Dot, Vector, Writer, hash};
+use super::{Outputs, Replica, StoreOp};
+
+/// How many numbers behind a gap a writer may have and be closed.
+const BEYOND_MAX: usize = 256;
+
+/// How many such numbers one cut holds at most.
+const BEYOND_IN_ALL_MAX: usize = 8192;
+
+/// The nodes whose writers a cut may close.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Membership {
+    /// The members. Each has to agree.
+    pub current: BTreeSet<NodeId>,
+    /// The nodes that were members.
+    pub ended: BTreeSet<NodeId>,
+    /// The nodes that were put out and may object to it: they write again when they do.
+    pub objecting: BTreeSet<NodeId>,
+}
+
+impl Membership {
+    /// Eight bytes that are the same for the same members.
+    pub fn mark(&self) -> u64 {
+        u64::from_be_bytes(hash(&self.current))
+    }
+}
+
+/// Why a member does not agree to a cut.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Objection {
+    /// It does not hold the same on disk. Sessions end that.
+    #[serde(rename = "differs")]
+    Differs,
+    /// It still writes as this writer.
+    #[serde(rename = "writes")]
+    Writes(Writer),
+    /// It knows of other members.
+    #[serde(rename = "members")]
+    Members,
+}
+
+impl Replica {
+    /// What all members have agreed on, on disk here or not yet.
+    pub fn floor(&self) -> &Floor {
+        &self.floor
+    }
+
+    /// The part of [`floor`](Self::floor) that is on disk: the floor on which this node stands for
+    /// the others.
+    pub fn stored_floor(&self) -> &Floor {
+        &self.stored_floor
+    }
+
+    /// As [`stored_floor`](Self::stored_floor), to keep.
+    pub fn shared_floor(&self) -> Arc<Floor> {
+        self.stored_floor.clone()
+    }
+
+    /// A number that rises with each cut to which this process agrees, or that it adds. Who took over
+    /// what this node held before that may not hold what the members count on.
+    pub fn agreements(&self) -> u64 {
+        self.agreements
+    }
+
+    /// What the members might agree on next; none where there is nothing to close or to forget.
+    /// `before` is what this node had on disk some seconds ago: what came since may not have reached
+    /// all others yet. `writing` are the writers that members said to use still. That something is
+    /// gone is forgotten by the same limits as history, or, with `all`, however lately it went.
+    pub fn proposal(
+        &self,
+        members: &Membership,
+        before: &Vector,
+        writing: &BTreeSet<Writer>,
+        all: bool,
+        now: Now,
+    ) -> Option<Cut> {
+        let age_ms = self.limits.history_age.as_millis() as u64;
+        let (keep, before_ms) = match all {
+            true => (0, u64::MAX),
+            false => (self.limits.history_changes, now.wall_ms.saturating_sub(age_ms)),
+        };
+        if self.floor.mark() != self.stored_floor.mark() {
+            return None;
+        }
+        let lately = now.wall_ms.saturating_sub(age_ms)..now.wall_ms.saturating_add(age_ms);
+        let closes = self.closable(members, before, writing, &lately);
+        let closed: BTreeSet<&Writer> = closes.iter().map(|closing| &closing.writer).collect();
+        let goes_on = |(writer, seq): &(&Writer, &u64)| {
+            !closed.contains(writer) && self.durable.seen(writer) >= **seq
+        };
+        let named = before.iter().filter(goes_on).take(NAMED_MAX);
+        let vector = Vector::from(named.map(|(writer, seq)| (*writer, *seq)).collect::<Vec<_>>());
+        let (after, members) = (self.floor.mark().id, members.mark());
+        let mut cut = Cut { after, vector, closes, forgets: vec![], members };
+        let held = covered_with(self.floor.clone(), &cut);
+        let mut forgets = Vec::new();
+        for document in self.documents.values().filter(|document| document.sizes().markers > 0) {
+            let markers = document.markers();
+            let old = markers.old(keep, before_ms).into_iter();
+            forgets.extend(old.filter(|marker| markers.can_go(marker, &held)).map(|m| m.dot));
+            if forgets.len() >= MARKERS_MAX {
+                forgets.truncate(MARKERS_MAX);
+                break;
+            }
+        }
+        cut.forgets = forgets;
+        (!cut.closes.is_empty() || !cut.forgets.is_empty()).then_some(cut)
+    }
+
+    /// The writers that write no more, as far as this node can tell: all of the nodes that were
+    /// members, and of each member all but the one that wrote last. Of nodes that no record lets in, it
+    /// is those that did not write `lately` (milliseconds since 1970): a record that is on its way comes
+    /// much sooner.
+    fn closable(
+        &self,
+        members: &Membership,
+        before: &Vector,
+        writing: &BTreeSet<Writer>,
+        lately: &Range<u64>,
+    ) -> Vec<Closing> {
+        let mut by_node: BTreeMap<NodeId, BTreeSet<Writer>> = BTreeMap::new();
+        for writer in self.durable.iter().map(|(writer, _)| writer).chain(self.log.keys()) {
+            by_node.entry(writer.node).or_default().insert(*writer);
+        }
+        let last = |writer: &&Writer| {
+            let changes = self.log.get(*writer).and_then(|log| log.last_key_value());
+            changes.map(|(_, change)| change.at)
+        };
+        let mut closes = Vec::new();
+        for (node, mut writers) in by_node {
+            if members.current.contains(&node) {
+                let in_use = writing.iter().chain(&self.writer);
+                let in_use: Vec<Writer> = in_use.filter(|w| w.node == node).copied().collect();
+                match in_use.is_empty() {
+                    true => {
+                        let latest = writers.iter().max_by_key(last).copied();
+                        latest.map(|latest| writers.remove(&latest));
+                    }
+                    false => writers.retain(|writer| !in_use.contains(writer)),
+                }
+            } else if members.objecting.contains(&node) {
+                continue;
+            } else if !members.ended.contains(&node) {
+                writers.retain(|w| !last(&w).is_some_and(|at| lately.contains(&at.wall_ms())));
+            }
+            let rests = |writer: &Writer| before.seen(writer) == self.durable.seen(writer);
+            let resting = writers.into_iter().filter(rests);
+            closes.extend(resting.filter_map(|writer| self.closing(writer)));
+        }
+        let mut beyond = 0;
+        let fits = |closing: &Closing| {
+            beyond += closing.beyond.len();
+            beyond <= BEYOND_IN_ALL_MAX
+        };
+        let fitting = closes.into_iter().take_while(fits);
+        fitting.take(self.floor.room()).collect()
+    }
+
+    /// What is left of a writer's changes, all of which are on disk; none where there are too many
+    /// behind a gap.
+    fn closing(&self, writer: Writer) -> Option<Closing> {
+        let all = Dot { writer, seq: 0 }..=Dot { writer, seq: u64::MAX };
+        if self.undurable.range(all).next().is_some() {
+            return None;
+        }
+        let seen = self.vector.seen(&writer);
+        let beyond = (Bound::Excluded(seen), Bound::Unbounded);
+        let beyond = self.log.get(&writer).into_iter().flat_map(|log| log.range(beyond));
+        let beyond: Vec<u64> = beyond.map(|(seq, _)| *seq).take(BEYOND_MAX + 1).collect();
+        (beyond.len() <= BEYOND_MAX).then_some(Closing { writer, seen, beyond })
+    }
+
+    /// Agrees to a cut, which this node adds once all members have agreed.
+    ///
+    /// # Errors
+    /// [`Objection`]: why this node does not agree.
+    pub fn agree(&mut self, cut: &Cut) -> Result<Consent, Objection> {
+        self.objection(cut).map_or(Ok(()), Err)?;
+        self.agreements += 1;
+        Ok(Consent::sign(cut, &self.key))
+    }
+
+    /// Why this node does not hold what a cut says; none where it does.
+    fn objection(&self, cut: &Cut) -> Option<Objection> {
+        let in_use = cut.closes.iter().find(|closing| Some(closing.writer) == self.writer);
+        if let Some(closing) = in_use {
+            return Some(Objection::Writes(closing.writer));
+        }
+        let holds = self.floor.rests_on(cut.after) && self.holds_cut(cut);
+        (!holds).then_some(Objection::Differs)
+    }
+
+    /// Whether this node has lost what it held once: it signed that it holds what a cut says, and lacks
+    /// some of it. That there is more by now shows nothing.
+    pub fn has_lost(&self, agreed: &Agreed) -> bool {
+        let me = self.node_id();
+        let own = agreed.consents.iter().find(|(member, _)| *member == me);
+        own.is_some_and(|(_, consent)| consent.is_of(&me, &agreed.cut))
+            && self.lacks_of(&agreed.cut)
+    }
+
+    fn lacks_of(&self, cut: &Cut) -> bool {
+        let knows = |writer: &Writer, seq: u64| {
+            self.floor.has_closed(writer) || self.durable.seen(writer) >= seq
+        };
+        let has_all = |closing: &Closing| {
+            let beyond = closing.beyond.iter().map(|seq| Dot { writer: closing.writer, seq: *seq });
+            knows(&closing.writer, closing.seen) && beyond.into_iter().all(|dot| self.knows(&dot))
+        };
+        let named = cut.vector.iter().all(|(writer, seq)| knows(writer, *seq));
+        !(named && cut.closes.iter().all(has_all))
+    }
+
+    /// Whether this node holds all that a cut says.
+    fn holds_cut(&self, cut: &Cut) -> bool {
+        let floor = &self.floor;
+        let has = |(writer, seq): (&Writer, &u64)| {
+            self.durable.seen(writer) >= *seq || floor.has_closed(writer)
+        };
+        let is_same = |closing: &Closing| {
+            floor.has_closed(&closing.writer)
+                || self.closing(closing.writer).as_ref() == Some(closing)
+        };
+        cut.vector.iter().all(has) && cut.closes.iter().all(is_same) && self.can_forget(cut)
+    }
+
+    /// Whether nothing that is kept here needs the changes that a cut forgets.
+    fn can_forget(&self, cut: &Cut) -> bool {
+        let held = covered_with(self.floor.clone(), cut);
+        let mut by_path: BTreeMap<&Path, Vec<_>> = BTreeMap::new();
+        for dot in &cut.forgets {
+            match self.change(dot) {
+                Some(change) => by_path.entry(&change.path).or_default().push(change),
+                None if held(dot) => {}
+                None => return false,
+            }
+        }
+        by_path.into_iter().all(|(path, changes)| {
+            let Some(document) = self.documents.get(path) else { return true };
+            let markers = document.markers();
+            changes.into_iter().all(|change| markers.can_go(change, &held))
+        })
+    }
+
+    /// Adds a cut to which all members have agreed, which the caller has checked
+    /// ([`Agreed::is_by_all`]). None where this node does not hold what it says: it has to return then.
+    pub fn add(&mut self, agreed: &Agreed) -> Option<Outputs> {
+        let cut = &agreed.cut;
+        if self.floor.has(cut) {
+            return Some(Outputs::default());
+        }
+        if self.objection(cut).is_some() {
+            return None;
+        }
+        self.agreements += 1;
+        self.floor = Arc::new(self.floor.with(agreed));
+        let mut outputs = Outputs::default();
+        for Closing { writer, .. } in &cut.closes {
+            let dots = self.held.complete(*writer, u64::MAX);
+            outputs.notify.extend(self.told(&dots));
+        }
+        let closed: BTreeSet<&Writer> = cut.closes.iter().map(|closing| &closing.writer).collect();
+        self.vector.retain(|writer, _| !closed.contains(writer));
+        self.stored_seen.retain(|writer, _| !closed.contains(writer));
+        for dot in &cut.forgets {
+            self.forget_marker(dot, &mut outputs);
+        }
+        self.settle();
+        // Superseded changes behind a gap could not be forgotten before.
+        self.yield_history(&mut outputs.commit);
+        outputs.commit.ops.push(StoreOp::Cut(Arc::new(agreed.clone())));
+        Some(outputs)
+    }
+
+    fn forget_marker(&mut self, dot: &Dot, outputs: &mut Outputs) {
+        let Some(marker) = self.change(dot).cloned() else { return };
+        let Some(document) = self.documents.get_mut(&marker.path) else { return };
+        let floor = self.floor.clone();
+        let (before, mark) = (document.sizes(), document.mark());
+        let forgotten = document.forget_marker(&marker, &|dot| floor.covers(dot));
+        self.contents = self.contents.wrapping_sub(mark).wrapping_add(document.mark());
+        let after = document.sizes();
+        let reserved = marker.path.is_reserved();
+        self.forget_all(reserved, before, after, &forgotten, &mut outputs.commit);
+    }
+
+    /// Lets all later writes name less, and drops the documents of which nothing is left.
+    pub(super) fn settle(&mut self) {
+        let floor = self.floor.clone();
+        if floor.mark().cuts == 0 {
+            return;
+        }
+        self.documents.values_mut().for_each(|document| document.settle(&|dot| floor.covers(dot)));
+        self.documents.retain(|_, document| !document.is_empty());
+        self.gone.retain(|path| self.documents.contains_key(path));
+    }
+}
+
+/// Whether a change is covered by a floor with one more cut.
+fn covered_with(floor: Arc<Floor>, cut: &Cut) -> impl Fn(&Dot) -> bool + use<> {
+    let closed: BTreeSet<Writer> = cut.closes.iter().map(|closing| closing.writer).collect();
+    let vector: Vector = cut.vector.clone();
+    move |dot| vector.covers(dot) || closed.contains(&dot.writer) || floor.covers(dot)
+}

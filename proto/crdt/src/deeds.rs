@@ -1,0 +1,300 @@
+//! What one node has signed, whoever it said had asked for it; and what takes it back.
+//!
+//! The time of a change is what its writer says. A host that was taken over can date its changes
+//! back, but not before what they replace: so a change is no earlier than any that its writer had
+//! seen, nor than any that it had written before.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_types::id::NodeId;
+
+use super::change::{QUOTED, SignedChange};
+use super::commit::{COMMIT_BYTES_MAX, COMMIT_CHANGES_MAX};
+use super::document::Undoing;
+use super::path::Path;
+use super::vector::{Dot, Writer};
+use super::write::Edit;
+use super::{FIELDS_MAX, Replica};
+
+/// About how many bytes a change takes beside its fields.
+const SHELL_BYTES: usize = 1024;
+
+/// All that a node has signed since some time.
+#[derive(Debug, Clone)]
+pub struct Deeds {
+    node: NodeId,
+    /// Of each start of the node, the number of its first change since then.
+    from: BTreeMap<Writer, u64>,
+    /// Earlier changes that are dated ahead. They say nothing of the time of those after them.
+    ahead: BTreeSet<Dot>,
+    /// Other keys, of which all changes count.
+    others: BTreeSet<NodeId>,
+}
+
+impl Deeds {
+    /// What the node has signed since this time. Both times are in milliseconds since 1970.
+    pub fn of(replica: &Replica, node: NodeId, since_ms: u64, now_ms: u64) -> Self {
+        let mut deeds =
+            Self { node, from: BTreeMap::new(), ahead: BTreeSet::new(), others: BTreeSet::new() };
+        for change in replica.signed_by(node) {
+            let Dot { writer, seq } = change.dot;
+            if deeds.from.contains_key(&writer) {
+                continue;
+            }
+            let seen = change.based_on.values().flatten().chain(&change.removals_seen);
+            let seen = seen.filter_map(|dot| replica.change(dot)).map(|seen| seen.at);
+            let mut times = seen.chain([change.at]).map(|at| at.wall_ms());
+            if times.any(|at_ms| (since_ms..=now_ms).contains(&at_ms)) {
+                deeds.from.insert(writer, seq);
+            } else if change.at.wall_ms() > now_ms {
+                deeds.ahead.insert(change.dot);
+            }
+        }
+        deeds
+    }
+
+    /// The same with all that these keys have signed, at any time.
+    #[must_use]
+    pub fn and_all_of(self, mut others: BTreeSet<NodeId>) -> Self {
+        others.remove(&self.node);
+        Self { others, ..self }
+    }
+
+    /// Whether this change is one of them.
+    pub fn include(&self, dot: &Dot) -> bool {
+        self.from.get(&dot.writer).is_some_and(|from| dot.seq >= *from)
+            || self.ahead.contains(dot)
+            || self.others.contains(&dot.writer.node)
+    }
+
+    /// Those that are kept, the settings and the Data Center's own records alike. Those that
+    /// are kept only as quotations count whatever their time.
+    pub fn changes<'r>(&self, replica: &'r Replica) -> impl Iterator<Item = &'r SignedChange> {
+        let keys = self.others.iter().chain([&self.node]);
+        let signed =
+            keys.flat_map(|key| replica.signed_by(*key)).filter(|change| self.include(&change.dot));
+        let quoting = replica.documents("@member/").flat_map(|(_, record)| record.siblings(QUOTED));
+        let is_theirs = |change: &&SignedChange| {
+            let signer = change.dot.writer.node;
+            (signer == self.node || self.others.contains(&signer))
+                && !replica.change(&change.dot).is_some_and(|kept| kept.is(change))
+        };
+        let quoted = quoting.filter_map(SignedChange::quoted).filter(is_theirs);
+        signed
+            .chain(BTreeMap::from_iter(quoted.map(|change| (change.hash(), change))).into_values())
+    }
+
+    /// What takes them back, document by document; at or below a path, if one is given.
+    pub fn undoing<'r>(
+        &self,
+        replica: &'r Replica,
+        below: Option<&Path>,
+    ) -> impl Iterator<Item = (&'r Path, Undoing)> {
+        let paths = self.changes(replica).map(|change| &change.path);
+        let is_meant = |path: &&Path| {
+            !path.is_reserved() && below.is_none_or(|below| path.is_at_or_below(below))
+        };
+        let paths: BTreeSet<&Path> = paths.filter(is_meant).collect();
+        paths.into_iter().filter_map(|path| {
+            let undoing = replica.document(path)?.undoing(|dot| self.include(dot));
+            (undoing != Undoing::default()).then_some((path, undoing))
+        })
+    }
+
+    /// The edits that take them back, as many as fit in one commit with room for `others`. Once these
+    /// are written, the next call answers with the rest.
+    pub fn edits(
+        &self,
+        replica: &Replica,
+        below: Option<&Path>,
+        others: usize,
+    ) -> Vec<(Path, Edit)> {
+        let edits = self.undoing(replica, below).filter_map(|(path, undoing)| {
+            let edit = undoing.edit();
+            edit.map(|edit| (path.clone(), edit))
+        });
+        for_one_commit(edits, others)
+    }
+}
+
+/// The first of these edits, as many as fit in one commit with room for `others`.
+pub fn for_one_commit(
+    edits: impl Iterator<Item = (Path, Edit)>,
+    others: usize,
+) -> Vec<(Path, Edit)> {
+    let mut bytes = 0;
+    let fits = |(_, edit): &(Path, Edit)| {
+        let values = edit.set.values().map(|value| value.to_string().len());
+        bytes += SHELL_BYTES + values.sum::<usize>();
+        bytes <= COMMIT_BYTES_MAX / 2
+    };
+    edits.take(COMMIT_CHANGES_MAX.saturating_sub(others)).take_while(fits).collect()
+}
+
+impl Undoing {
+    /// The edit that it comes to, for as many fields as one change names; `None` where nothing can be
+    /// taken back.
+    fn edit(self) -> Option<Edit> {
+        let set: BTreeMap<_, _> = self.set.into_iter().take(FIELDS_MAX).collect();
+        let unset: BTreeSet<_> = self.unset.into_iter().take(FIELDS_MAX - set.len()).collect();
+        let is_empty = set.is_empty() && unset.is_empty();
+        (!is_empty).then(|| Edit { set, unset, ..Edit::default() })
+    }
+}
+
+impl Replica {
+    /// The keys that have signed the changes which are kept.
+    pub fn signers(&self) -> impl Iterator<Item = NodeId> {
+        self.by_node.keys().copied()
+    }
+
+    /// The changes of a node that are kept: those of each of its starts together, in the order in
+    /// which they were written.
+    pub fn signed_by(&self, node: NodeId) -> impl Iterator<Item = &SignedChange> {
+        let writer = |incarnation| Writer { node, incarnation };
+        let (first, last) = (writer(0), writer(u64::MAX));
+        let logged = self.log.range(first..=last).flat_map(|(_, log)| log.values());
+        let settled = Dot { writer: first, seq: 0 }..=Dot { writer: last, seq: u64::MAX };
+        logged.chain(self.settled.range(settled).map(|(_, change)| change))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_types::time::Hlc;
+    use proptest::prelude::*;
+    use serde_json::{Value, json};
+
+    use super::super::laws::{actor, field, history, key, now, path, replica, set, steps};
+    use super::*;
+    use crate::{Change, Document, Field};
+
+    /// The time at which the tests take something back: before history grows too old.
+    const LATER_MS: u64 = 2_100_000_000;
+
+    /// What a document shows.
+    fn fields(replica: &Replica) -> BTreeMap<Field, Value> {
+        let fields = replica.document(&path()).into_iter().flat_map(Document::fields);
+        fields.map(|(field, value, _)| (field.clone(), value.clone())).collect()
+    }
+
+    /// Writes as this node, and returns the time of the next write.
+    fn write(replica: &mut Replica, edit: Edit, at_ms: u64) -> u64 {
+        let _ = replica.write(&path(), edit, actor(), 1, now(at_ms));
+        at_ms + 1
+    }
+
+    /// Merges all that `from` keeps.
+    fn learn(to: &mut Replica, from: &Replica) {
+        for node in 0..4 {
+            for change in from.signed_by(key(node).node_id()) {
+                let _ = to.merge(change.clone(), false, now(LATER_MS));
+            }
+        }
+    }
+
+    /// Takes back what a node wrote, on another node, in one commit.
+    fn take_back(replica: &mut Replica, node: u8, since_ms: u64) -> BTreeSet<Field> {
+        let deeds = Deeds::of(replica, key(node).node_id(), since_ms, LATER_MS);
+        let lost = deeds.undoing(replica, None).flat_map(|(_, undoing)| undoing.lost).collect();
+        let edits = deeds.edits(replica, None, 0);
+        if !edits.is_empty() {
+            let _ = replica.write_all(edits, actor(), 9, now(LATER_MS)).unwrap();
+        }
+        lost
+    }
+
+    proptest! {
+        /// Whoever wrote what, in whatever order and with whatever knowledge.
+        #[test]
+        fn what_others_wrote_stays_and_the_rest_is_theirs_again(steps in steps(), node in 0u8..3) {
+            let mut judge = replica(3);
+            for change in history(&steps) {
+                let _ = judge.merge(change, false, now(LATER_MS));
+            }
+            let id = key(node).node_id();
+            let of_others: BTreeMap<Field, Value> = judge
+                .document(&path())
+                .into_iter()
+                .flat_map(Document::fields)
+                .filter(|(_, _, change)| change.dot.writer.node != id)
+                .map(|(field, value, _)| (field.clone(), value.clone()))
+                .collect();
+            let said_by_others: Vec<SignedChange> =
+                history(&steps).into_iter().filter(|c| c.dot.writer.node != id).collect();
+            let lost = take_back(&mut judge, node, 0);
+            prop_assert!(lost.is_empty(), "{lost:?}");
+            let after = fields(&judge);
+            for (field, value) in &of_others {
+                prop_assert_eq!(after.get(field), Some(value));
+            }
+            for (field, value) in &after {
+                let is_theirs = said_by_others.iter().any(|c| c.set.get(field) == Some(value));
+                prop_assert!(is_theirs, "{field} = {value}");
+            }
+            let deeds = Deeds::of(&judge, id, 0, LATER_MS);
+            prop_assert!(deeds.edits(&judge, None, 0).is_empty(), "a second time finds nothing");
+        }
+
+        /// A node that is taken over knows all, and does what it likes.
+        #[test]
+        fn a_document_is_as_it_was_before_the_node_was_taken_over(
+            before in steps(),
+            deeds in prop::collection::vec((0u8..4, 0u8..3, 0u8..4), 1..20),
+        ) {
+            let mut owned = replica(0);
+            let mut at_ms = 2_000_000_000;
+            for change in history(&before) {
+                let _ = owned.merge(change, false, now(at_ms));
+            }
+            let was = fields(&owned);
+            let since_ms = at_ms;
+            for (what, f, value) in deeds {
+                let edit = match what {
+                    0 => Edit { remove: true, ..Edit::default() },
+                    1 => Edit { unset: [field(f)].into(), ..Edit::default() },
+                    _ => set(f, 100 + value),
+                };
+                at_ms = write(&mut owned, edit, at_ms);
+            }
+            let mut judge = replica(3);
+            learn(&mut judge, &owned);
+            let lost = take_back(&mut judge, 0, since_ms);
+            prop_assert!(lost.is_empty(), "{lost:?}");
+            prop_assert_eq!(fields(&judge), was);
+        }
+    }
+
+    #[test]
+    fn a_value_that_history_has_let_go_is_named_and_nothing_is_put_in_its_place() {
+        let (mut honest, mut owned) = (replica(0), replica(1));
+        write(&mut honest, set(0, 1), 1_000);
+        learn(&mut owned, &honest);
+        write(&mut owned, set(0, 66), 2_000);
+        write(&mut owned, set(1, 67), 2_001);
+        // The first value is superseded, and so the only history there is.
+        let outputs = owned.compact();
+        owned.committed(&outputs.commit);
+        let mut judge = replica(3);
+        learn(&mut judge, &owned);
+        assert_eq!(take_back(&mut judge, 1, 0), [field(0)].into());
+        assert_eq!(fields(&judge), [(field(0), json!(66))].into());
+    }
+
+    /// The host that was taken over dates its changes back.
+    #[test]
+    fn a_change_is_no_earlier_than_what_its_writer_had_seen_or_written() {
+        let (mut honest, mut owned) = (replica(0), replica(1));
+        write(&mut honest, set(0, 1), 5_000);
+        learn(&mut owned, &honest);
+        write(&mut owned, set(0, 66), 7_000);
+        write(&mut owned, set(1, 67), 7_001);
+        for (change, at_ms) in owned.signed_by(key(1).node_id()).zip(10..) {
+            let said = Change { at: Hlc::at(at_ms), ..Change::clone(change) };
+            let _ = honest.merge(SignedChange::sign(said, &key(1)), false, now(LATER_MS));
+        }
+        let since = |ms| Deeds::of(&honest, key(1).node_id(), ms, LATER_MS);
+        assert_eq!(since(5_000).changes(&honest).count(), 2);
+        assert_eq!(since(6_000).changes(&honest).count(), 0);
+    }
+}

@@ -1,0 +1,67 @@
+//! Decryption of sealed values with the epoch keys that the replica holds.
+//!
+//! An epoch is the document `@epoch/<id>`. It has one field `key:<node id>` for each node that the
+//! key was wrapped for. `peerage_cluster::secrets` decides which nodes those are.
+
+use peerage_types::id::NodeId;
+use peerage_types::sealing::{EpochId, EpochKey, Place, epoch_of};
+use serde_json::Value;
+
+use crate::{Document, Field, Path, Replica};
+
+/// The path prefix of epochs.
+pub const ROOT: &str = "@epoch/";
+
+/// The name prefix of the fields that hold a wrapped key.
+pub const KEY: &str = "key:";
+
+/// Why a value cannot be opened.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Unopened {
+    /// This node does not have the key of the epoch. These nodes have it.
+    NoKey(Vec<NodeId>),
+    /// It was sealed for another place, or in another Data Center, or it was altered.
+    Strange,
+}
+
+/// Returns the path of an epoch's document.
+pub fn epoch_path(id: &EpochId) -> Path {
+    format!("{ROOT}{id}").parse().expect("hex digits are a well-formed part of a path")
+}
+
+/// Returns the field that holds the key wrapped for `node`.
+pub fn key_field(node: &NodeId) -> Field {
+    format!("{KEY}{node}").parse().expect("an id in hex is a well-formed part of a name")
+}
+
+/// Returns the key of an epoch, if it was wrapped for this node. Superseded values of the field
+/// count as well, because a member may have overwritten it with one that does not decrypt.
+pub fn epoch_key(replica: &Replica, id: &EpochId, epoch: &Document) -> Option<EpochKey> {
+    let (me, field, ring) = (replica.node_id(), key_field(&replica.node_id()), replica.keyring());
+    ring.key(id, || {
+        let changes: Vec<_> = epoch.history().map(|(change, _)| change).collect();
+        let wraps = changes.iter().rev().filter_map(|change| change.set.get(&field)?.as_str());
+        let open = |wrap| ring.own().unwrap(replica.datacenter(), &me, id, wrap);
+        wraps.into_iter().find_map(open)
+    })
+}
+
+impl Replica {
+    /// Decrypts a sealed value.
+    ///
+    /// # Errors
+    /// [`Unopened`].
+    pub fn open(&self, path: &Path, field: &Field, value: &Value) -> Result<Value, Unopened> {
+        let id = epoch_of(value).ok_or(Unopened::Strange)?;
+        let document = self.document(&epoch_path(&id)).ok_or(Unopened::NoKey(Vec::new()))?;
+        let others = || {
+            let named =
+                document.fields().filter_map(|(f, ..)| f.as_str().strip_prefix(KEY)?.parse().ok());
+            named.filter(|node| *node != self.node_id()).collect()
+        };
+        let key = epoch_key(self, &id, document).ok_or_else(|| Unopened::NoKey(others()))?;
+        let place =
+            Place { datacenter: self.datacenter(), path: path.as_str(), field: field.as_str() };
+        key.open(place, value).ok_or(Unopened::Strange)
+    }
+}

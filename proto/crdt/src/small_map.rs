@@ -1,0 +1,434 @@
+//! Maps and sets in the order of their keys, which take no more room than their entries.
+//!
+//! A `BTreeMap` makes room for eleven entries with the first one. A document needs several maps,
+//! and most of them have one entry, so the empty places would take more memory than all settings.
+
+use std::borrow::Borrow;
+use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::marker::PhantomData;
+use std::ops::Index;
+use std::{fmt, mem, slice, vec};
+
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// How many entries may be moved by an insertion or a removal.
+const FEW_MAX: usize = 64;
+
+/// A map that mostly has few entries. It does what a `BTreeMap` does, and also with many entries no
+/// insertion takes long.
+#[derive(Clone)]
+pub struct SmallMap<K, V>(Entries<K, V>);
+
+#[derive(Clone)]
+enum Entries<K, V> {
+    /// In the order of their keys. A map that is made at once may have any number of them.
+    Row(Box<[(K, V)]>),
+    /// Where more than [`FEW_MAX`] entries came one by one.
+    #[expect(
+        clippy::box_collection,
+        reason = "in a document most maps are rows, which are smaller"
+    )]
+    Tree(Box<BTreeMap<K, V>>),
+}
+
+impl<K: Ord, V> SmallMap<K, V> {
+    /// How many entries there are.
+    pub fn len(&self) -> usize {
+        match &self.0 {
+            Entries::Row(row) => row.len(),
+            Entries::Tree(tree) => tree.len(),
+        }
+    }
+
+    /// Whether there is no entry.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The value of a key.
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        self.get_key_value(key).map(|(_, value)| value)
+    }
+
+    /// The key as it is in the map, and its value.
+    pub fn get_key_value<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
+    where
+        K: Borrow<Q>,
+    {
+        match &self.0 {
+            Entries::Row(row) => {
+                let (key, value) = &row[place(row, key).ok()?];
+                Some((key, value))
+            }
+            Entries::Tree(tree) => tree.get_key_value(key),
+        }
+    }
+
+    /// Whether the key has a value.
+    pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
+    where
+        K: Borrow<Q>,
+    {
+        self.get(key).is_some()
+    }
+
+    /// The value of a key, to change it.
+    pub(super) fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    where
+        K: Borrow<Q>,
+    {
+        match &mut self.0 {
+            Entries::Row(row) => place(row, key).ok().map(|at| &mut row[at].1),
+            Entries::Tree(tree) => tree.get_mut(key),
+        }
+    }
+
+    /// The value of a key, which is made if there is none.
+    pub(super) fn entry(&mut self, key: &K) -> &mut V
+    where
+        K: Clone,
+        V: Default,
+    {
+        if !self.contains_key(key) {
+            self.insert(key.clone(), V::default());
+        }
+        self.get_mut(key).expect("it was inserted if it was missing")
+    }
+
+    /// Gives a key a value. Answers with the value that it had.
+    pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
+        match self.changing() {
+            Entries::Tree(tree) => tree.insert(key, value),
+            Entries::Row(row) => match place(row, &key) {
+                Ok(at) => Some(mem::replace(&mut row[at].1, value)),
+                Err(at) => {
+                    let mut entries = mem::take(row).into_vec();
+                    entries.reserve_exact(1);
+                    entries.insert(at, (key, value));
+                    *row = entries.into();
+                    None
+                }
+            },
+        }
+    }
+
+    /// Takes a key out. Answers with its value.
+    pub(super) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        match self.changing() {
+            Entries::Tree(tree) => tree.remove(key),
+            Entries::Row(row) => {
+                let at = place(row, key).ok()?;
+                let mut entries = mem::take(row).into_vec();
+                let (_, value) = entries.remove(at);
+                *row = entries.into();
+                Some(value)
+            }
+        }
+    }
+
+    /// Drops the entries for which `stays` is false.
+    pub(super) fn retain(&mut self, mut stays: impl FnMut(&K, &V) -> bool) {
+        match &mut self.0 {
+            Entries::Tree(tree) => tree.retain(|key, value| stays(key, value)),
+            Entries::Row(row) => {
+                let mut entries = mem::take(row).into_vec();
+                entries.retain(|(key, value)| stays(key, value));
+                *row = entries.into();
+            }
+        }
+    }
+
+    /// The entries, which are about to become more or fewer.
+    fn changing(&mut self) -> &mut Entries<K, V> {
+        if let Entries::Row(row) = &mut self.0
+            && row.len() >= FEW_MAX
+        {
+            let entries = mem::take(row).into_vec();
+            self.0 = Entries::Tree(Box::new(entries.into_iter().collect()));
+        }
+        &mut self.0
+    }
+
+    /// The entries, in the order of their keys.
+    pub fn iter(&self) -> Iter<'_, K, V> {
+        match &self.0 {
+            Entries::Row(row) => Iter::Row(row.iter()),
+            Entries::Tree(tree) => Iter::Tree(tree.iter()),
+        }
+    }
+
+    /// The entries, with their values to change.
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
+        let (row, tree) = match &mut self.0 {
+            Entries::Row(row) => (Some(row.iter_mut()), None),
+            Entries::Tree(tree) => (None, Some(tree.iter_mut())),
+        };
+        let row = row.into_iter().flatten().map(|(key, value)| (&*key, value));
+        row.chain(tree.into_iter().flatten())
+    }
+
+    /// The keys, in their order.
+    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> + Clone {
+        self.iter().map(|(key, _)| key)
+    }
+
+    /// The values, in the order of their keys.
+    pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> + Clone {
+        self.iter().map(|(_, value)| value)
+    }
+}
+
+fn place<K: Borrow<Q>, V, Q: Ord + ?Sized>(row: &[(K, V)], key: &Q) -> Result<usize, usize> {
+    row.binary_search_by(|(other, _)| other.borrow().cmp(key))
+}
+
+/// The entries of a [`SmallMap`].
+pub enum Iter<'a, K, V> {
+    /// Of a row.
+    Row(slice::Iter<'a, (K, V)>),
+    /// Of a tree.
+    Tree(btree_map::Iter<'a, K, V>),
+}
+
+impl<K, V> Clone for Iter<'_, K, V> {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Row(row) => Self::Row(row.clone()),
+            Self::Tree(tree) => Self::Tree(tree.clone()),
+        }
+    }
+}
+
+impl<'a, K, V> Iterator for Iter<'a, K, V> {
+    type Item = (&'a K, &'a V);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        match self {
+            Self::Row(row) => row.next().map(|(key, value)| (key, value)),
+            Self::Tree(tree) => tree.next(),
+        }
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        match self {
+            Self::Row(row) => row.size_hint(),
+            Self::Tree(tree) => tree.size_hint(),
+        }
+    }
+}
+
+impl<K, V> DoubleEndedIterator for Iter<'_, K, V> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        match self {
+            Self::Row(row) => row.next_back().map(|(key, value)| (key, value)),
+            Self::Tree(tree) => tree.next_back(),
+        }
+    }
+}
+
+impl<K, V> ExactSizeIterator for Iter<'_, K, V> {}
+
+impl<K: Ord + Borrow<Q>, Q: Ord + ?Sized, V> Index<&Q> for SmallMap<K, V> {
+    type Output = V;
+
+    /// The value of a key. Panics where it has none.
+    fn index(&self, key: &Q) -> &V {
+        self.get(key).expect("the key has a value")
+    }
+}
+
+impl<'a, K: Ord, V> IntoIterator for &'a SmallMap<K, V> {
+    type Item = (&'a K, &'a V);
+    type IntoIter = Iter<'a, K, V>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.iter()
+    }
+}
+
+impl<K: Ord, V> IntoIterator for SmallMap<K, V> {
+    type Item = (K, V);
+    type IntoIter = vec::IntoIter<(K, V)>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        match self.0 {
+            Entries::Row(row) => row.into_vec().into_iter(),
+            Entries::Tree(tree) => tree.into_iter().collect::<Vec<_>>().into_iter(),
+        }
+    }
+}
+
+impl<K: Ord, V> FromIterator<(K, V)> for SmallMap<K, V> {
+    /// Of two values of one key, the last counts.
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
+        let mut entries: Vec<(K, V)> = entries.into_iter().collect();
+        if !entries.is_sorted_by(|(a, _), (b, _)| a < b) {
+            entries = entries.into_iter().collect::<BTreeMap<_, _>>().into_iter().collect();
+        }
+        Self(Entries::Row(entries.into()))
+    }
+}
+
+impl<K: Ord, V, const N: usize> From<[(K, V); N]> for SmallMap<K, V> {
+    fn from(entries: [(K, V); N]) -> Self {
+        entries.into_iter().collect()
+    }
+}
+
+impl<K, V> Default for SmallMap<K, V> {
+    fn default() -> Self {
+        Self(Entries::Row(Box::default()))
+    }
+}
+
+impl<K: Ord, V: PartialEq> PartialEq for SmallMap<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl<K: Ord, V: Eq> Eq for SmallMap<K, V> {}
+
+impl<K: Ord + fmt::Debug, V: fmt::Debug> fmt::Debug for SmallMap<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self).finish()
+    }
+}
+
+impl<K: Ord + Serialize, V: Serialize> Serialize for SmallMap<K, V> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self)
+    }
+}
+
+impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Deserialize<'de> for SmallMap<K, V> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(MapVisitor(PhantomData))
+    }
+}
+
+struct MapVisitor<K, V>(PhantomData<(K, V)>);
+
+impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Visitor<'de> for MapVisitor<K, V> {
+    type Value = SmallMap<K, V>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        // The sender tells the size, and may lie.
+        let mut entries = Vec::with_capacity(map.size_hint().unwrap_or(0).min(FEW_MAX));
+        while let Some(entry) = map.next_entry()? {
+            entries.push(entry);
+        }
+        Ok(entries.into_iter().collect())
+    }
+}
+
+/// A set that is made at once and stays as it is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(transparent)]
+pub struct SmallSet<K>(Box<[K]>);
+
+impl<K: Ord> SmallSet<K> {
+    /// Whether there is no element.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether this is an element.
+    pub fn contains<Q: Ord + ?Sized>(&self, key: &Q) -> bool
+    where
+        K: Borrow<Q>,
+    {
+        self.0.binary_search_by(|other| other.borrow().cmp(key)).is_ok()
+    }
+
+    /// The elements, in their order.
+    pub fn iter(&self) -> slice::Iter<'_, K> {
+        self.0.iter()
+    }
+}
+
+impl<'a, K: Ord> IntoIterator for &'a SmallSet<K> {
+    type Item = &'a K;
+    type IntoIter = slice::Iter<'a, K>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.iter()
+    }
+}
+
+impl<K: Ord> FromIterator<K> for SmallSet<K> {
+    fn from_iter<I: IntoIterator<Item = K>>(elements: I) -> Self {
+        Self(elements.into_iter().collect::<BTreeSet<_>>().into_iter().collect())
+    }
+}
+
+impl<K: Ord, const N: usize> From<[K; N]> for SmallSet<K> {
+    fn from(elements: [K; N]) -> Self {
+        elements.into_iter().collect()
+    }
+}
+
+impl<K> Default for SmallSet<K> {
+    fn default() -> Self {
+        Self(Box::default())
+    }
+}
+
+impl<'de, K: Ord + Deserialize<'de>> Deserialize<'de> for SmallSet<K> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(BTreeSet::deserialize(deserializer)?.into_iter().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_types::codec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        /// Also with so many entries that they stand in a tree.
+        #[test]
+        fn a_small_map_does_what_a_large_one_does(
+            at_once in prop::collection::vec((0u8..200, any::<u8>()), 0..150),
+            then in prop::collection::vec((0u8..200, any::<Option<u8>>()), 0..150),
+        ) {
+            let mut large: BTreeMap<u8, u8> = at_once.iter().copied().collect();
+            let mut small: SmallMap<u8, u8> = at_once.into_iter().collect();
+            for (key, value) in then {
+                match value {
+                    Some(value) => {
+                        prop_assert_eq!(small.insert(key, value), large.insert(key, value));
+                    }
+                    None => prop_assert_eq!(small.remove(&key), large.remove(&key)),
+                }
+                prop_assert_eq!(small.get(&key), large.get(&key));
+                prop_assert_eq!(small.len(), large.len());
+            }
+            small.retain(|key, value| (key ^ value) % 3 > 0);
+            large.retain(|key, value| (*key ^ *value) % 3 > 0);
+            prop_assert!(small.iter().eq(large.iter()));
+            prop_assert!(small.iter().rev().eq(large.iter().rev()));
+            let bytes = codec::encode(&small);
+            prop_assert_eq!(&bytes, &codec::encode(&large));
+            prop_assert_eq!(codec::decode::<SmallMap<u8, u8>>(&bytes, bytes.len()).unwrap(), small);
+        }
+    }
+
+    #[test]
+    fn a_map_takes_no_more_than_its_entries() {
+        assert_eq!(size_of::<SmallMap<u64, u64>>(), 2 * size_of::<usize>());
+    }
+}

@@ -1,0 +1,285 @@
+//! The trials of a replica, and when each is over.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peerage_types::time::Now;
+
+use super::{Dot, Outputs, Path, Replica, SignedChange};
+
+/// The clock may be set while a trial lasts, so it is looked at this often.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+/// The trials that are not over.
+#[derive(Debug, Default)]
+pub(super) struct Ends {
+    /// Where they are, by the time at which they end (milliseconds since 1970).
+    ends: BTreeMap<(u64, Dot), Path>,
+    /// When to look at the clock again (monotonic).
+    due: Option<Duration>,
+}
+
+impl Ends {
+    /// Takes note of a change, if it is a trial.
+    pub(super) fn note(&mut self, change: &SignedChange, now: Now) {
+        if let Some(trial) = &change.trial {
+            self.ends.insert((trial.until_ms, change.dot), change.path.clone());
+            self.wait(now);
+        }
+    }
+
+    /// A change is not kept any more.
+    pub(super) fn forget(&mut self, change: &SignedChange) {
+        if let Some(trial) = &change.trial {
+            self.ends.remove(&(trial.until_ms, change.dot));
+        }
+    }
+
+    /// Whether a trial is over.
+    pub(super) fn is_due(&self, now: Now) -> bool {
+        self.ends.first_key_value().is_some_and(|((until_ms, _), _)| *until_ms <= now.wall_ms)
+    }
+
+    fn wait(&mut self, now: Now) {
+        let first = self.ends.first_key_value().map(|((until_ms, _), _)| *until_ms);
+        self.due = first.map(|until_ms| {
+            let left = Duration::from_millis(until_ms.saturating_sub(now.wall_ms));
+            now.mono + left.min(LOOK_EVERY)
+        });
+    }
+}
+
+impl Replica {
+    /// When [`end_trials`](Self::end_trials) is to be called next (monotonic); none where nothing is tried.
+    pub fn trials_due(&self) -> Option<Duration> {
+        self.trials.due
+    }
+
+    /// Ends the trials that are over by this node's clock, and tells them: their fields show again what
+    /// they held before.
+    pub fn end_trials(&mut self, now: Now) -> Outputs {
+        let mut outputs = Outputs::default();
+        while self.trials.is_due(now) {
+            let Some((_, path)) = self.trials.ends.pop_first() else { break };
+            if let Some(document) = self.documents.get_mut(&path) {
+                outputs.ended.extend(document.end_trials(now.wall_ms));
+            }
+            self.look_at(&path);
+        }
+        self.trials.wait(now);
+        outputs
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use serde_json::{Value, json};
+
+    use super::super::laws::{DC, actor, field, key, now, path, replica, set};
+    use super::super::{Edit, Floor, Limits, Replica, SmallMap, Trial, Trials, Vector};
+    use super::*;
+
+    fn write(node: &mut Replica, edit: Edit, at_ms: u64) -> SignedChange {
+        let written = node.write(&path(), edit, actor(), 1, now(at_ms)).expect("within all bounds");
+        written.0.change.expect("it says something new")
+    }
+
+    fn value(node: &Replica) -> Option<Value> {
+        node.document(&path())?.value("a").cloned()
+    }
+
+    fn tried(value: u8, until_ms: u64) -> Edit {
+        Edit { until_ms: Some(until_ms), ..set(0, value) }
+    }
+
+    #[test]
+    fn each_node_takes_a_trial_back_by_its_own_clock() {
+        let (mut writer, mut other) = (replica(0), replica(1));
+        let first = write(&mut writer, set(0, 1), 1000);
+        let trial = write(&mut writer, tried(2, 61_000), 1000);
+        for change in [&first, &trial] {
+            let _ = other.merge(change.clone(), false, now(1000));
+        }
+        assert_eq!(value(&other), Some(json!(2)));
+        assert_eq!(other.document(&path()).unwrap().trials().len(), 1);
+        assert_eq!(other.trials_due(), Some(Duration::from_millis(6000)), "the clock may be set");
+        let tag = other.document(&path()).unwrap().tag();
+        assert!(other.end_trials(now(60_999)).ended.is_empty());
+        let told = other.end_trials(now(61_000)).ended;
+        assert_eq!(told.iter().map(|change| change.dot).collect::<Vec<_>>(), [trial.dot]);
+        assert_eq!((value(&other), value(&writer)), (Some(json!(1)), Some(json!(2))));
+        assert_ne!(
+            other.document(&path()).unwrap().tag(),
+            tag,
+            "who looked before must look again"
+        );
+        assert_eq!((other.trials_due(), other.conflicts().count()), (None, 0));
+
+        // A node that comes later, or reads its disk, shows the same.
+        let mut late = replica(2);
+        let _ = late.merge(trial.clone(), false, now(70_000));
+        let (limits, seen) = (Limits::default(), Vector::default());
+        let disk = [first, trial];
+        let back = Replica::load(DC, key(0), limits, disk, seen, Floor::default(), now(70_000));
+        assert_eq!((value(&late), value(&back)), (Some(json!(1)), Some(json!(1))));
+        let document = back.document(&path()).unwrap();
+        let then = |trials| document.at_time(60_000, 70_000, trials).0.get("a").cloned();
+        assert_eq!((then(Trials::AsThen), then(Trials::Over)), (Some(json!(2)), Some(json!(1))));
+    }
+
+    #[test]
+    fn who_writes_it_again_confirms_a_trial_also_after_its_end() {
+        let (mut writer, mut other) = (replica(0), replica(1));
+        let changes =
+            [write(&mut writer, set(0, 1), 1000), write(&mut writer, tried(2, 61_000), 1000)];
+        let confirmed = write(&mut writer, set(0, 2), 60_000);
+        for change in changes {
+            let _ = other.merge(change, false, now(1000));
+        }
+        for node in [&mut writer, &mut other] {
+            let _ = node.end_trials(now(61_000));
+        }
+        assert_eq!((value(&writer), value(&other)), (Some(json!(2)), Some(json!(1))));
+        let _ = other.merge(confirmed, false, now(62_000));
+        let mut late = replica(2);
+        let all = writer.changes().cloned().collect::<Vec<_>>();
+        let news = all.into_iter().map(|change| late.merge(change, false, now(63_000)));
+        assert!(news.into_iter().all(|outputs| outputs.ended.is_empty()), "nothing was taken back");
+        assert_eq!((value(&other), other.conflicts().count()), (Some(json!(2)), 0));
+    }
+
+    #[test]
+    fn trials_upon_trials_return_to_what_was_there_before_all() {
+        let mut node = replica(0);
+        write(&mut node, set(0, 1), 1000);
+        write(&mut node, tried(2, 61_000), 1000);
+        write(&mut node, tried(3, 91_000), 2000);
+        let _ = node.end_trials(now(61_000));
+        assert_eq!(value(&node), Some(json!(3)));
+        let removal = Edit { remove: true, until_ms: Some(95_000), ..Edit::default() };
+        write(&mut node, removal, 62_000);
+        assert!(!node.document(&path()).unwrap().exists());
+        let _ = node.end_trials(now(95_000));
+        assert_eq!(value(&node), Some(json!(1)));
+        // What was not there before goes away again.
+        let new = Edit { until_ms: Some(99_000), ..set(1, 7) };
+        write(&mut node, new, 96_000);
+        assert!(node.document(&path()).unwrap().value("b").is_some());
+        let _ = node.end_trials(now(99_000));
+        let document = node.document(&path()).unwrap();
+        let fields: BTreeSet<_> = document.fields().map(|(field, ..)| field.clone()).collect();
+        assert_eq!(fields, [field(0)].into());
+    }
+
+    /// A write that did not know of a trial stands beside it, and stays when the trial is over.
+    #[test]
+    fn a_trial_that_is_over_is_in_no_conflict() {
+        let (mut a, mut b) = (replica(0), replica(1));
+        let first = write(&mut a, set(0, 1), 1000);
+        let _ = b.merge(first, false, now(1000));
+        let other = write(&mut b, set(0, 5), 2000);
+        let trial = write(&mut a, tried(2, 61_000), 3000);
+        let _ = a.merge(other, false, now(3000));
+        let _ = b.merge(trial, false, now(3000));
+        assert_eq!((value(&a), a.conflicts().count()), (Some(json!(2)), 1));
+        for node in [&mut a, &mut b] {
+            let _ = node.end_trials(now(61_000));
+            assert_eq!((value(node), node.conflicts().count()), (Some(json!(5)), 0));
+        }
+    }
+
+    /// A trial took a field away. What was there before was on no disk any more but in the trial, which
+    /// counted as a mark that something is gone.
+    #[test]
+    fn what_a_trial_gives_back_is_not_forgotten_with_the_history() {
+        let mut node = replica(0);
+        write(&mut node, set(0, 1), 1000);
+        write(&mut node, set(1, 1), 1000);
+        let gone = Edit { unset: [field(0)].into(), until_ms: Some(61_000), ..Edit::default() };
+        let trial = write(&mut node, gone, 1000);
+        assert_eq!(value(&node), None);
+        let outputs = node.compact();
+        node.committed(&outputs.commit);
+        assert!(node.document(&path()).unwrap().sizes().live >= trial.size_bytes());
+        let _ = node.end_trials(now(61_000));
+        assert_eq!(value(&node), Some(json!(1)));
+    }
+
+    /// The second trial had seen the first one and a write that the first one did not know of.
+    #[test]
+    fn a_trial_upon_a_conflict_returns_to_the_write_that_stays() {
+        let (mut a, mut b) = (replica(0), replica(1));
+        let first = write(&mut a, set(0, 1), 1000);
+        let _ = b.merge(first, false, now(1000));
+        let other = write(&mut b, set(0, 5), 2000);
+        write(&mut a, tried(2, 61_000), 3000);
+        let _ = a.merge(other, false, now(3000));
+        write(&mut a, tried(3, 62_000), 4000);
+        let _ = a.end_trials(now(62_000));
+        assert_eq!(value(&a), Some(json!(5)));
+    }
+
+    #[test]
+    fn a_trial_that_is_over_brings_no_removed_document_back_and_gives_its_room_back() {
+        let (mut a, mut b) = (replica(0), replica(1));
+        let first = write(&mut a, set(0, 1), 1000);
+        let _ = b.merge(first, false, now(1000));
+        let removal = write(&mut b, Edit { remove: true, ..Edit::default() }, 2000);
+        write(&mut a, tried(2, 61_000), 3000);
+        let _ = a.merge(removal, false, now(3000));
+        let _ = a.end_trials(now(61_000));
+        assert_eq!((value(&a), a.conflicts().count()), (None, 0));
+        assert!(a.room().settings.live > 0);
+        write(&mut a, Edit { remove: true, ..Edit::default() }, 62_000);
+        assert_eq!(a.room().settings.live, 0);
+    }
+
+    #[test]
+    fn a_trial_that_no_writer_makes_is_refused() {
+        let key = key(0);
+        let mut node = replica(0);
+        let honest = write(&mut node, tried(2, 61_000), 1000);
+        let lasts = |until_ms| Box::new(Trial { until_ms, before: SmallMap::default() });
+        let mut long = (*honest).clone();
+        long.trial = Some(lasts(u64::MAX));
+        let mut beyond = (*honest).clone();
+        let before = [(field(1), json!(1))].into_iter().collect();
+        beyond.trial = Some(Box::new(Trial { until_ms: 61_000, before }));
+        for change in [long, beyond] {
+            assert!(SignedChange::verify(SignedChange::sign(change, &key).bytes()).is_err());
+        }
+    }
+
+    /// A trial upon what a taken over node wrote ended, and its value showed again.
+    #[test]
+    fn what_a_trial_returned_to_is_still_the_deed_of_its_writer() {
+        let (mut good, mut bad) = (replica(0), replica(1));
+        let first = write(&mut good, set(0, 1), 1000);
+        let _ = bad.merge(first, false, now(1000));
+        let deed = write(&mut bad, set(0, 6), 2000);
+        let _ = good.merge(deed.clone(), false, now(2000));
+        write(&mut good, tried(7, 61_000), 3000);
+        let _ = good.end_trials(now(61_000));
+        assert_eq!(value(&good), Some(json!(6)));
+        let undoing = good.document(&path()).unwrap().undoing(|dot| *dot == deed.dot);
+        assert_eq!(undoing.set, [(field(0), json!(1))].into());
+    }
+
+    /// The removal was forgotten by a cut, though a trial that did not know of it still held a value.
+    #[test]
+    fn a_removal_is_kept_while_an_ended_trial_did_not_know_of_it() {
+        let (mut a, mut b) = (replica(0), replica(1));
+        let first = write(&mut a, set(0, 1), 1000);
+        let _ = b.merge(first, false, now(1000));
+        let removal = write(&mut b, Edit { remove: true, ..Edit::default() }, 2000);
+        let gone = Edit { unset: [field(0)].into(), until_ms: Some(61_000), ..Edit::default() };
+        write(&mut a, gone, 3000);
+        let _ = a.merge(removal.clone(), false, now(3000));
+        let _ = a.end_trials(now(61_000));
+        assert_eq!(value(&a), None);
+        let markers = a.document(&path()).unwrap().markers();
+        assert!(!markers.can_go(&removal, &|_| true));
+    }
+}

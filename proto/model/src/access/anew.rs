@@ -1,0 +1,156 @@
+//! Who may do what, written anew in another Data Center: what a restored backup brings along.
+//!
+//! Users, groups, roles and grants keep their ids. A default grant that was ended stays ended, or people
+//! would get rights back. Groups and rights on which the two sides of a partition disagree are left out,
+//! and told.
+
+use std::collections::BTreeSet;
+
+use peerage_cluster::roster::Roster;
+use peerage_crdt::{Edit, Path};
+use peerage_types::id::{GroupId, NodeId};
+
+use super::access_map::{Access, OwnRole};
+use super::account::{Account, Group, Groups, Wish};
+use super::codes::Codes;
+use super::grant::{Grant, Grantee};
+use super::names::Name;
+use super::record::{Subject, Touch};
+use super::role::RoleRef;
+
+/// What is to be written in the new Data Center.
+#[derive(Debug, Default)]
+pub struct Anew {
+    /// The edits, each for another record.
+    pub edits: Vec<(Path, Edit)>,
+    /// What is left out and why, in words.
+    pub left_out: Vec<String>,
+}
+
+impl Access {
+    /// These users, groups, roles and grants, for a new Data Center. `roster` is that of the old one,
+    /// and `takes_place` tells which node of the new one has the place of a node of the old one.
+    pub fn anew(
+        &self,
+        roster: &Roster,
+        takes_place: impl Fn(&NodeId) -> Option<NodeId>,
+        touch: &Touch,
+    ) -> Anew {
+        let mut anew = Anew::default();
+        // Of two that were given one name, the one that shows it takes it first again.
+        let is_later = |name: &Name| name.shown != name.given;
+        let mut groups: Vec<&Group> = self.groups().collect();
+        groups.sort_by_key(|group| is_later(&group.name));
+        let there: BTreeSet<GroupId> = groups.iter().map(|group| group.id).collect();
+        for group in groups {
+            let wish = Wish {
+                name: Some(group.name.given.clone()),
+                comment: group.comment.clone(),
+                enters: anew.enters(
+                    &group.groups,
+                    &there,
+                    &format!("the group {}", group.name.shown),
+                ),
+                ..Wish::default()
+            };
+            anew.edits.push((Subject::Group(group.id).path(), wish.adding(touch)));
+        }
+        let mut accounts: Vec<&Account> = self.accounts().collect();
+        accounts.sort_by_key(|account| is_later(&account.name));
+        for account in accounts {
+            let wish = Wish {
+                name: Some(account.name.given.clone()),
+                comment: account.comment.clone(),
+                mail: account.mail.clone(),
+                expires_ms: account.expires_ms.map(Some),
+                enabled: Some(!account.disabled),
+                password: account.password.clone(),
+                generation: Some(account.generation.clone()),
+                enters: anew.enters(
+                    &account.groups,
+                    &there,
+                    &format!("the user {}", account.name.shown),
+                ),
+                quits: Vec::new(),
+            };
+            let mut edit = wish.adding(touch);
+            let codes = account.codes.as_ref().map(Codes::taken_over);
+            edit.set.extend(codes.into_iter().flat_map(|codes| codes.set));
+            anew.edits.push((Subject::User(account.id).path(), edit));
+        }
+        let mut roles: Vec<&OwnRole> = self.own_roles().collect();
+        roles.sort_by_key(|role| is_later(&role.name));
+        for role in roles {
+            if role.sure != role.maybe {
+                let name = &role.name.shown;
+                anew.left_out.push(format!("rights of the role {name} that are in conflict"));
+            }
+            let (name, comment) = (Some(&*role.name.given), role.comment.as_deref());
+            let edit = OwnRole::editing(None, name, comment, Some(role.sure));
+            anew.edits.push((Subject::Role(role.id).path(), touch.adding(edit)));
+        }
+        for grant in self.any_grants() {
+            match self.grant_anew(grant, &takes_place, touch) {
+                Some(edit) => {
+                    let id = grant.id.expect("only the defaults have none");
+                    anew.edits.push((Subject::Grant(id).path(), edit));
+                }
+                None if grant.ended => {}
+                None => {
+                    let to = self.name_of_grantee(&grant.to, |id| roster.name_of(id));
+                    let role = self.name_of_role(&grant.role);
+                    let place = self.name_of_place(&grant.place, roster);
+                    let what = if grant.forbid { "forbid" } else { "grant" };
+                    anew.left_out.push(format!("the {what} of {role} to {to} on {place}"));
+                }
+            }
+        }
+        anew
+    }
+
+    /// The edit that makes a grant again; `None` of one that has ended, or that is about what is not taken
+    /// over.
+    fn grant_anew(
+        &self,
+        grant: &Grant,
+        takes_place: &impl Fn(&NodeId) -> Option<NodeId>,
+        touch: &Touch,
+    ) -> Option<Edit> {
+        let to = match grant.to {
+            Grantee::User(id) => Grantee::User(self.account(&id)?.id),
+            Grantee::Group(id) => Grantee::Group(self.groups().find(|group| group.id == id)?.id),
+            Grantee::Token(_) => return None,
+            Grantee::Local(rank, None) => Grantee::Local(rank, None),
+            Grantee::Local(rank, Some(node)) => Grantee::Local(rank, Some(takes_place(&node)?)),
+        };
+        // While any grant on / names the users of a host, also one that has ended, their default is off.
+        let is_whole = !grant.forbid && grant.place.is_root();
+        let ends_default = is_whole && matches!(to, Grantee::Local(..));
+        if grant.ended && !ends_default {
+            return None;
+        }
+        // The role of a grant that has ended may be gone.
+        if let (RoleRef::Own(id), false) = (grant.role, grant.ended) {
+            self.own_roles().find(|role| role.id == id)?;
+        }
+        let place = match grant.place.node() {
+            Some(node) => grant.place.on_node(takes_place(&node)?),
+            None => grant.place.clone(),
+        };
+        let mut edit = Grant { to, place, ..grant.clone() }.making(touch);
+        if grant.ended {
+            edit.set.extend(Grant::ending(touch).set);
+        }
+        Some(edit)
+    }
+}
+
+impl Anew {
+    /// The groups that something is put into: those that it surely is in, and that are taken over.
+    fn enters(&mut self, groups: &Groups, there: &BTreeSet<GroupId>, what: &str) -> Vec<GroupId> {
+        if groups.sure != groups.maybe {
+            self.left_out.push(format!("groups of {what} that are in conflict"));
+        }
+        groups.sure.intersection(there).copied().collect()
+    }
+}

@@ -1,0 +1,84 @@
+//! Changes of who may do what, in words.
+
+use std::collections::BTreeSet;
+
+use peerage_cluster::roster::Roster;
+use peerage_crdt::SignedChange;
+
+use super::access_map::Access;
+use super::grant::{Grant, RESTS};
+use super::record::Subject;
+
+impl Grant {
+    /// The grant in words, with names in place of ids.
+    pub fn told(&self, access: &Access, roster: &Roster) -> String {
+        let to = access.name_of_grantee(&self.to, |node| roster.name_of(node));
+        let (role, place) =
+            (access.name_of_role(&self.role), access.name_of_place(&self.place, roster));
+        let has = if self.forbid { "is forbidden" } else { "has" };
+        let which = match self.id {
+            Some(id) => format!("grant {}", id.short()),
+            None => "by default".to_owned(),
+        };
+        let reason = self.reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
+        format!("{to} {has} the role {role} on {place} ({which}{reason})")
+    }
+}
+
+impl Access {
+    /// What a change says about who may do what, in words; `None` where people need not hear of it.
+    /// This is the access after the change.
+    pub fn told(&self, change: &SignedChange, roster: &Roster) -> Option<String> {
+        let fields = || change.set.keys().chain(&change.unset).map(|field| field.as_str());
+        let sets = |name: &str| change.set.contains_key(name);
+        let what = if sets("removed") {
+            "removed".to_owned()
+        } else if sets("revoked") {
+            "revoked".to_owned()
+        } else if sets("added") || (sets("token") && sets("name")) {
+            "added".to_owned()
+        } else {
+            let words: BTreeSet<&str> = fields().filter_map(word).collect();
+            if words.is_empty() {
+                return None;
+            }
+            format!("changed ({})", words.into_iter().collect::<Vec<_>>().join(", "))
+        };
+        let about = match Subject::at(&change.path)? {
+            Subject::User(id) => format!("the user {} was {what}", self.name_of(&id)),
+            Subject::Group(id) => format!("the group {} was {what}", self.name_of_group(&id)),
+            Subject::Role(id) => {
+                format!("the role {} was {what}", self.name_of_role(&super::RoleRef::Own(id)))
+            }
+            Subject::Token(id) => format!("the token {} was {what}", self.name_of_token(&id)),
+            Subject::Grant(id) => {
+                let told = self.any_grant(&id)?.told(self, roster);
+                match sets(RESTS) {
+                    _ if sets("removed") => format!("ended: {told}"),
+                    true => format!("does not count for a while: {told}"),
+                    false => told,
+                }
+            }
+            Subject::Ended => "a session was ended".to_owned(),
+        };
+        let on = roster.name_of(&change.dot.writer.node);
+        Some(format!("{about}, by {} on {on}", change.actor.who))
+    }
+}
+
+/// What a field of a record is called in an event; `None` of one that tells people nothing.
+fn word(field: &str) -> Option<&str> {
+    match field {
+        "used_ms" => None,
+        "totp" => Some("codes"),
+        // Whoever signs in with a code writes these.
+        _ if field.starts_with("step:") || field.starts_with("recovery:") => None,
+        "token" => Some("nodes in its scopes"),
+        "expires_ms" => Some("expiry"),
+        "disabled" => Some("enabled or disabled"),
+        "generation" => Some("signed out everywhere"),
+        _ if field.starts_with("in:") => Some("groups"),
+        _ if field.starts_with("may:") => Some("rights"),
+        _ => Some(field),
+    }
+}

@@ -1,0 +1,248 @@
+//! Which texts may be passwords.
+//!
+//! NIST SP 800-63B-4, section 3.1.1.2: at least 15 characters where a password stands alone, at least
+//! 64 allowed, any characters, no rules about their kinds, and none that is commonly used, expected
+//! or compromised. What people expect is found by its parts: a password that is made of words that
+//! everyone tries first, names that belong to it, numbers and rows of keys is as weak as these.
+
+use peerage_crdt::composed;
+
+/// How short a password may be, in characters.
+pub const PASSWORD_CHARS_MIN: usize = 15;
+
+/// How long a password may be, in characters.
+pub const PASSWORD_CHARS_MAX: usize = 512;
+
+/// How many characters must be left when all that is guessed first is taken out.
+const LEFT_MIN: usize = 8;
+
+/// What is tried first, in lower case.
+const GUESSED: [&str; 88] = [
+    "abc",
+    "access",
+    "admin",
+    "administrator",
+    "alexander",
+    "andrew",
+    "angel",
+    "apple",
+    "ashley",
+    "azerty",
+    "baseball",
+    "batman",
+    "battery",
+    "change",
+    "changeit",
+    "changeme",
+    "charlie",
+    "chocolate",
+    "cluster",
+    "computer",
+    "correct",
+    "daniel",
+    "data",
+    "datacenter",
+    "default",
+    "demo",
+    "donald",
+    "dragon",
+    "flower",
+    "football",
+    "freedom",
+    "friend",
+    "george",
+    "guest",
+    "hallo",
+    "hello",
+    "homelab",
+    "horse",
+    "host",
+    "iloveyou",
+    "internet",
+    "jennifer",
+    "jessica",
+    "jordan",
+    "killer",
+    "letmein",
+    "linux",
+    "login",
+    "love",
+    "master",
+    "michael",
+    "michelle",
+    "monkey",
+    "mustang",
+    "node",
+    "pass",
+    "passphrase",
+    "passwort",
+    "password",
+    "peerage",
+    "please",
+    "pokemon",
+    "princess",
+    "proxmox",
+    "qazwsx",
+    "root",
+    "samsung",
+    "secret",
+    "server",
+    "shadow",
+    "staple",
+    "starwars",
+    "summer",
+    "sunshine",
+    "superman",
+    "system",
+    "temp",
+    "test",
+    "thomas",
+    "trustno",
+    "user",
+    "web",
+    "welcome",
+    "whatever",
+    "winter",
+    "word",
+    "your",
+    "zaq",
+];
+
+/// Rows of keys and letters that people run along.
+const ROWS: [&str; 6] =
+    ["abcdefghijklmnopqrstuvwxyz", "qwertyuiop", "qwertzuiop", "asdfghjkl", "zxcvbnm", "yxcvbnm"];
+
+/// How many neighbours of a row, or equal characters, are one guess.
+const RUN_MIN: usize = 3;
+
+/// Why a text is no password.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Weak {
+    /// It has too few characters.
+    #[error(
+        "the password has {0} characters, and at least {PASSWORD_CHARS_MIN} are needed: take a few \
+         words that do not belong together"
+    )]
+    Short(usize),
+    /// It has too many characters.
+    #[error("the password has {0} characters, and {PASSWORD_CHARS_MAX} are the most")]
+    Long(usize),
+    /// It is made of what is tried first.
+    #[error(
+        "the password is made of words, names, numbers or rows of keys that are guessed first: take \
+         a few words that do not belong together"
+    )]
+    Guessed,
+}
+
+/// Checks a new password. `names` are those that belong to it: the user's, the Data Center's.
+///
+/// # Errors
+/// [`Weak`].
+pub fn check_password(password: &str, names: &[&str]) -> Result<(), Weak> {
+    let length = password.chars().count();
+    if length < PASSWORD_CHARS_MIN {
+        return Err(Weak::Short(length));
+    }
+    if length > PASSWORD_CHARS_MAX {
+        return Err(Weak::Long(length));
+    }
+    let text: Vec<char> = composed(password).to_lowercase().chars().map(plain).collect();
+    let names: Vec<Vec<char>> = names
+        .iter()
+        .flat_map(|name| name.split(|c: char| !c.is_alphanumeric()))
+        .filter(|name| name.chars().count() >= RUN_MIN)
+        .map(|name| name.to_lowercase().chars().map(plain).collect())
+        .collect();
+    if left(&text, &names) < LEFT_MIN { Err(Weak::Guessed) } else { Ok(()) }
+}
+
+/// How many characters are left when all guesses are taken out, from the left, the longest first.
+fn left(text: &[char], names: &[Vec<char>]) -> usize {
+    let (mut at, mut left) = (0, 0);
+    while at < text.len() {
+        let rest = &text[at..];
+        let words = GUESSED.iter().filter(|word| begins(rest, word.chars())).map(|word| word.len());
+        let names =
+            names.iter().filter(|name| begins(rest, name.iter().copied())).map(|name| name.len());
+        match words.chain(names).chain([run(rest)]).max().unwrap_or(0) {
+            0 => {
+                left += usize::from(rest[0].is_alphabetic());
+                at += 1;
+            }
+            guessed => at += guessed,
+        }
+    }
+    left
+}
+
+fn begins(text: &[char], word: impl Iterator<Item = char>) -> bool {
+    let mut text = text.iter();
+    word.into_iter().all(|c| text.next() == Some(&c))
+}
+
+/// How many characters at the beginning repeat one, or run along a row; 0 where these are few.
+fn run(text: &[char]) -> usize {
+    let same = text.iter().take_while(|c| **c == text[0]).count();
+    let along = |row: &str| {
+        let row: Vec<char> = row.chars().collect();
+        let forth = row.iter().position(|c| *c == text[0]).map_or(0, |from| {
+            text.iter().zip(&row[from..]).take_while(|(one, other)| one == other).count()
+        });
+        let back = row.iter().rposition(|c| *c == text[0]).map_or(0, |from| {
+            text.iter().zip(row[..=from].iter().rev()).take_while(|(a, b)| a == b).count()
+        });
+        forth.max(back)
+    };
+    let longest = ROWS.into_iter().map(along).chain([same]).max().unwrap_or(0);
+    if longest >= RUN_MIN { longest } else { 0 }
+}
+
+/// A character without the disguise that everyone knows: `p4$$w0rd` reads `password`.
+fn plain(c: char) -> char {
+    match c {
+        '0' => 'o',
+        '1' | '!' => 'i',
+        '3' => 'e',
+        '4' | '@' => 'a',
+        '5' | '$' => 's',
+        '7' => 't',
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_guessed_first_is_refused_however_long() {
+        for weak in [
+            "passwordpassword",
+            "P4$$w0rd-P4$$w0rd",
+            "correcthorsebatterystaple",
+            "qwertyuiop12345",
+            "aaaaaaaaaaaaaaaaaaaa",
+            "alice-alice-2026",
+            "NorthNorthNorth!",
+            "111111111111111111",
+            "letmein letmein",
+        ] {
+            assert_eq!(check_password(weak, &["alice", "north"]), Err(Weak::Guessed), "{weak}");
+        }
+    }
+
+    #[test]
+    fn a_few_words_that_do_not_belong_together_are_taken() {
+        for good in [
+            "violet tram under cheese",
+            "gKq8vT2mXw9RbN4z",
+            "ein kleiner Zeppelin am Mittwoch",
+            "紫色的電車在起司下面開過去了呢你看",
+        ] {
+            assert_eq!(check_password(good, &["alice", "north"]), Ok(()), "{good}");
+        }
+        assert_eq!(check_password("short tram", &[]), Err(Weak::Short(10)));
+        assert_eq!(check_password(&"tram ".repeat(103), &[]), Err(Weak::Long(515)));
+    }
+}

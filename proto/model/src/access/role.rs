@@ -1,0 +1,196 @@
+//! Roles: sets of verbs with a name.
+
+use std::fmt;
+use std::str::FromStr;
+
+use peerage_types::id::RoleId;
+use serde::{Deserialize, Serialize};
+
+use super::right::{Area, Deed, Verb};
+
+/// A set of verbs.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub struct Verbs(u32);
+
+impl Verbs {
+    /// All verbs.
+    pub const ALL: Self = Self((1 << Verb::ALL.len()) - 1);
+
+    /// Whether the set has this verb.
+    pub fn has(self, verb: Verb) -> bool {
+        self.0 & Self::bit(verb) != 0
+    }
+
+    /// How many verbs it has.
+    pub fn count(self) -> usize {
+        self.0.count_ones() as usize
+    }
+
+    /// The verbs, in the order of [`Verb::ALL`].
+    pub fn iter(self) -> impl Iterator<Item = Verb> {
+        Verb::ALL.into_iter().filter(move |verb| self.has(*verb))
+    }
+
+    fn bit(verb: Verb) -> u32 {
+        Verb::ALL.iter().position(|other| *other == verb).map_or(0, |at| 1 << at)
+    }
+}
+
+impl FromIterator<Verb> for Verbs {
+    fn from_iter<I: IntoIterator<Item = Verb>>(verbs: I) -> Self {
+        Self(verbs.into_iter().fold(0, |set, verb| set | Self::bit(verb)))
+    }
+}
+
+impl fmt::Debug for Verbs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.iter().map(|verb| verb.to_string())).finish()
+    }
+}
+
+/// The roles that every Data Center has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BuiltIn {
+    /// Invites nodes into the Data Center. Root of a node may decide who may do what, so whoever invites
+    /// a host of his own can make himself administrator.
+    Inviter,
+    /// Looks at guests, and starts and stops them.
+    GuestOperator,
+    /// Reads and writes settings.
+    SettingsEditor,
+    /// Looks at everything but secrets, and changes nothing.
+    Auditor,
+    /// Runs the Data Center: everything but secrets and who may do what. It invites nodes, too, with all
+    /// that follows from this.
+    Operator,
+    /// Has every verb.
+    Administrator,
+}
+
+impl BuiltIn {
+    /// All built-in roles, the one with the fewest verbs first.
+    pub const ALL: [Self; 6] = [
+        Self::Inviter,
+        Self::GuestOperator,
+        Self::SettingsEditor,
+        Self::Auditor,
+        Self::Operator,
+        Self::Administrator,
+    ];
+
+    /// The name of the role.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Inviter => "Inviter",
+            Self::GuestOperator => "GuestOperator",
+            Self::SettingsEditor => "SettingsEditor",
+            Self::Auditor => "Auditor",
+            Self::Operator => "Operator",
+            Self::Administrator => "Administrator",
+        }
+    }
+
+    /// What the role is for.
+    pub const fn comment(self) -> &'static str {
+        match self {
+            Self::Inviter => "invites nodes; give it only to people who may be administrators",
+            Self::GuestOperator => "looks at guests, starts and stops them",
+            Self::SettingsEditor => "reads and writes settings",
+            Self::Auditor => "looks at everything but secrets",
+            Self::Operator => {
+                "does everything but secrets and rights; it invites nodes, as Inviter does"
+            }
+            Self::Administrator => "does everything",
+        }
+    }
+
+    /// The role of this name, whatever its case.
+    pub fn named(text: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|role| role.name().eq_ignore_ascii_case(text))
+    }
+
+    /// The verbs of the role.
+    pub fn verbs(self) -> Verbs {
+        let has = |verb: &Verb| match self {
+            Self::Inviter => *verb == Verb::INVITE || *verb == Verb::audit(Area::Member),
+            Self::GuestOperator => verb.area == Area::Guest,
+            Self::SettingsEditor => verb.area == Area::Settings,
+            Self::Auditor => verb.deed == Deed::Audit && verb.area != Area::Secrets,
+            Self::Operator => {
+                let is_access = verb.area == Area::Access && verb.deed != Deed::Audit;
+                !is_access && verb.area != Area::Secrets
+            }
+            Self::Administrator => true,
+        };
+        Verb::ALL.into_iter().filter(has).collect()
+    }
+}
+
+/// Which role is meant: by its name where it is built in, else by its id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum RoleRef {
+    /// A built-in role.
+    BuiltIn(BuiltIn),
+    /// A role that the Data Center has made for itself.
+    Own(RoleId),
+}
+
+impl FromStr for RoleRef {
+    type Err = peerage_types::id::IdError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match BuiltIn::named(text) {
+            Some(role) => Ok(Self::BuiltIn(role)),
+            None => text.parse().map(Self::Own),
+        }
+    }
+}
+
+impl TryFrom<String> for RoleRef {
+    type Error = peerage_types::id::IdError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse()
+    }
+}
+
+impl From<RoleRef> for String {
+    fn from(role: RoleRef) -> Self {
+        role.to_string()
+    }
+}
+
+impl fmt::Display for RoleRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::BuiltIn(role) => f.write_str(role.name()),
+            Self::Own(id) => id.fmt(f),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_built_in_roles_stand_in_the_order_of_their_size_and_have_what_they_are_for() {
+        let sizes = BuiltIn::ALL.map(|role| role.verbs().count());
+        assert!(sizes.is_sorted(), "{sizes:?}");
+        assert_eq!(BuiltIn::Administrator.verbs(), Verbs::ALL);
+        let has = |role: BuiltIn, verb: &str| role.verbs().has(verb.parse().unwrap());
+        assert!(has(BuiltIn::Inviter, "member.invite") && !has(BuiltIn::Inviter, "member.modify"));
+        assert!(has(BuiltIn::Operator, "node.modify") && !has(BuiltIn::Operator, "access.keys"));
+        assert!(has(BuiltIn::Auditor, "access.audit") && !has(BuiltIn::Auditor, "secrets.audit"));
+    }
+
+    #[test]
+    fn a_role_is_named_by_its_name_or_its_id() {
+        for role in [RoleRef::BuiltIn(BuiltIn::Operator), RoleRef::Own(RoleId([7; 16]))] {
+            assert_eq!(role.to_string().parse::<RoleRef>().unwrap(), role);
+        }
+        assert_eq!("operator".parse::<RoleRef>().unwrap(), RoleRef::BuiltIn(BuiltIn::Operator));
+        assert!("janitor".parse::<RoleRef>().is_err());
+    }
+}

@@ -1,0 +1,250 @@
+//! API tokens: their text, what is kept of them, and what they are cut down to.
+
+use std::fmt;
+
+use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
+use peerage_crdt::Edit;
+use peerage_types::id::{TokenId, UserId};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::names::{Name, Named};
+use super::place::Place;
+use super::record::{Record, Touch, field};
+use super::role::RoleRef;
+
+/// What the text of a token begins with, so that people and scanners of secrets recognise it.
+pub const TOKEN_PREFIX: &str = "peerage_";
+
+/// How many bytes of a token are secret.
+const SECRET_LEN: usize = 24;
+
+/// How many bytes at the end of a token check the others, so that a misspelt token is told apart
+/// from a wrong one.
+const SUM_LEN: usize = 4;
+
+/// How many scopes a token may have.
+pub const SCOPES_MAX: usize = 16;
+
+/// How often the last use of a token is recorded, in milliseconds: an hour.
+pub const USE_TOLD_EVERY_MS: u64 = 3_600_000;
+
+/// The fields of the record.
+const NAME: &str = "name";
+pub(super) const TOKEN: &str = "token";
+const REVOKED: &str = "revoked";
+const USED: &str = "used_ms";
+
+/// Why a text is no token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum TokenError {
+    /// It does not begin as one.
+    #[error("this is no token of peerage: it begins with {TOKEN_PREFIX}")]
+    Foreign,
+    /// A letter is missing or wrong.
+    #[error("the token was not copied whole: its last letters do not fit the others")]
+    Altered,
+}
+
+/// An API token, with its secret.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ApiToken {
+    /// Its id.
+    pub id: TokenId,
+    secret: [u8; SECRET_LEN],
+}
+
+impl ApiToken {
+    /// A token of these bytes, which the caller draws at random.
+    pub fn new(id: TokenId, secret: [u8; SECRET_LEN]) -> Self {
+        Self { id, secret }
+    }
+
+    /// The text that a program sends.
+    pub fn text(&self) -> String {
+        let mut bytes = [self.id.as_bytes().as_slice(), &self.secret].concat();
+        bytes.extend(&Sha256::digest(&bytes)[..SUM_LEN]);
+        format!("{TOKEN_PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
+    }
+
+    /// Reads a token.
+    ///
+    /// # Errors
+    /// [`TokenError`].
+    pub fn read(text: &str) -> Result<Self, TokenError> {
+        let text = text.trim().strip_prefix(TOKEN_PREFIX).ok_or(TokenError::Foreign)?;
+        let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).map_err(|_| TokenError::Altered)?;
+        let (id, rest) = bytes.split_first_chunk().ok_or(TokenError::Altered)?;
+        let (secret, sum) = rest.split_first_chunk().ok_or(TokenError::Altered)?;
+        let whole = Sha256::digest(&bytes[..TokenId::LEN + SECRET_LEN]);
+        match sum == &whole[..SUM_LEN] {
+            true => Ok(Self { id: TokenId(*id), secret: *secret }),
+            false => Err(TokenError::Altered),
+        }
+    }
+
+    /// What is kept of the secret: 192 random bits need no slow hash.
+    pub fn hash(&self) -> String {
+        HEXLOWER.encode(&Sha256::digest(self.secret))
+    }
+}
+
+/// Without the secret.
+impl fmt::Debug for ApiToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ApiToken({}, ..)", self.id.short())
+    }
+}
+
+/// What a token may be used for, of all that its user may do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Scope {
+    /// All that only looks.
+    Read,
+    /// All that its user may do, but for invitations and changes of who may do what.
+    All,
+    /// The verbs of a role on a place and below it.
+    Role(RoleRef, Place),
+}
+
+impl Scope {
+    /// Reads a scope as it is kept, with ids.
+    fn read(text: &str) -> Option<Self> {
+        match text {
+            "read" => Some(Self::Read),
+            "all" => Some(Self::All),
+            _ => {
+                let (role, place) = text.split_once('@')?;
+                Some(Self::Role(role.parse().ok()?, Place::read(place)?))
+            }
+        }
+    }
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Read => f.write_str("read"),
+            Self::All => f.write_str("all"),
+            Self::Role(role, place) => write!(f, "{role}@{place}"),
+        }
+    }
+}
+
+/// What is kept of an API token.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Token {
+    /// Its id.
+    pub id: TokenId,
+    /// The name by which its user knows it.
+    pub name: Name,
+    /// Whose rights it has.
+    pub user: UserId,
+    /// The hash of its secret.
+    pub hash: String,
+    /// What it may be used for: each of these. None where only a newer version can read them.
+    pub scopes: Vec<Scope>,
+    /// When it was made, in milliseconds since 1970.
+    pub made_ms: u64,
+    /// When it ends, in milliseconds since 1970.
+    pub expires_ms: Option<u64>,
+    /// When it was used last, to the hour, in milliseconds since 1970.
+    pub used_ms: Option<u64>,
+    /// Whether it was revoked.
+    pub revoked: bool,
+}
+
+impl Token {
+    pub(super) fn read(id: TokenId, record: &Record) -> Option<Self> {
+        let said = record.value(TOKEN)?;
+        let text = |name: &str| said.get(name).and_then(Value::as_str);
+        let number = |name: &str| said.get(name).and_then(Value::as_u64);
+        let scopes = said.get("scopes").and_then(Value::as_array).into_iter().flatten();
+        Some(Self {
+            id,
+            name: Name::new(record.text(NAME).unwrap_or_default(), record.since(NAME)),
+            user: text("user")?.parse().ok()?,
+            hash: text("hash")?.to_owned(),
+            scopes: scopes.filter_map(|scope| Scope::read(scope.as_str()?)).collect(),
+            made_ms: number("at_ms").unwrap_or(0),
+            // An end that this version cannot read is over.
+            expires_ms: said.get("expires_ms").map(|at| at.as_u64().unwrap_or(0)),
+            used_ms: record.latest(USED),
+            revoked: record.maybe(REVOKED),
+        })
+    }
+
+    /// Whether it can be used at this time.
+    pub fn holds_at(&self, now_ms: u64) -> bool {
+        !self.revoked && self.expires_ms.is_none_or(|expires| now_ms < expires)
+    }
+
+    /// Whether its use at this time is to be recorded: the last one was long ago.
+    pub fn use_is_news(&self, now_ms: u64) -> bool {
+        self.used_ms.is_none_or(|used| now_ms >= used.saturating_add(USE_TOLD_EVERY_MS))
+    }
+
+    /// The edit that makes a token: for [`Subject::Token`](super::Subject::Token).
+    pub fn making(
+        name: &str,
+        user: UserId,
+        token: &ApiToken,
+        scopes: &[Scope],
+        expires_ms: Option<u64>,
+        touch: &Touch,
+    ) -> Edit {
+        let mut said = touch.value();
+        said["user"] = json!(user);
+        said["hash"] = json!(token.hash());
+        said["scopes"] = scopes.iter().map(Scope::to_string).collect();
+        if let Some(expires_ms) = expires_ms {
+            said["expires_ms"] = json!(expires_ms);
+        }
+        Edit { set: [(field(NAME), json!(name)), (field(TOKEN), said)].into(), ..Edit::default() }
+    }
+
+    /// The edit that records a use at this time.
+    pub fn using(now_ms: u64) -> Edit {
+        let hour = now_ms - now_ms % USE_TOLD_EVERY_MS;
+        Edit { set: [(field(USED), json!(hour))].into(), ..Edit::default() }
+    }
+
+    /// The edit that ends it.
+    pub fn revoking(touch: &Touch) -> Edit {
+        Edit { set: [(field(REVOKED), touch.value())].into(), ..Edit::default() }
+    }
+}
+
+impl Named for Token {
+    fn name(&self) -> &Name {
+        &self.name
+    }
+
+    fn name_mut(&mut self) -> &mut Name {
+        &mut self.name
+    }
+
+    fn is_there(&self) -> bool {
+        !self.revoked
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_reads_back_and_a_misspelt_one_is_told() {
+        let token = ApiToken::new(TokenId([7; 16]), [9; SECRET_LEN]);
+        let text = token.text();
+        assert_eq!(text.len(), 67);
+        assert_eq!(ApiToken::read(&format!(" {text}\n")), Ok(token));
+        assert_eq!(ApiToken::read("ghp_x"), Err(TokenError::Foreign));
+        for at in TOKEN_PREFIX.len()..text.len() {
+            let mut other = text.clone().into_bytes();
+            other[at] = if other[at] == b'A' { b'B' } else { b'A' };
+            assert!(ApiToken::read(std::str::from_utf8(&other).unwrap()).is_err(), "{at}");
+            assert!(ApiToken::read(&text[..at]).is_err(), "{at}");
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The Data Center's own CA.
+//!
+//! A rotation makes a second root, which the first one signs as well. Nodes send that cross certificate with their
+//! leaves, so clients that trust either root accept them until the rotation is finished.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use peerage_cluster::roster::Roster;
+use peerage_types::address::HostName;
+use serde::Deserialize;
+use serde_json::Value;
+
+/// The networks that a new CA may sign for (RFC 1918, 6598 and 4193, and loopback).
+const PRIVATE_NETWORKS: [&str; 7] = [
+    "10.0.0.0/8",
+    "172.16.0.0/12",
+    "192.168.0.0/16",
+    "100.64.0.0/10",
+    "127.0.0.0/8",
+    "fc00::/7",
+    "::1/128",
+];
+
+/// How many names and addresses of members a root lists. Clients bound the work that they spend on constraints.
+const HOSTS_MAX: usize = 256;
+
+/// The document `ca`. Keys are as they are stored: sealed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Authority {
+    /// The root, in PEM.
+    pub certificate: String,
+    /// Its key.
+    pub key: Value,
+    /// The new root, during a rotation.
+    pub next_certificate: Option<String>,
+    /// Its key.
+    pub next_key: Option<Value>,
+    /// The new root, signed by the old one.
+    pub cross_certificate: Option<String>,
+    /// The domains and networks that the root may sign for (RFC 5280, section 4.2.1.10); empty for all.
+    pub permitted: Vec<String>,
+    /// Those of the new root.
+    pub next_permitted: Vec<String>,
+}
+
+impl Authority {
+    /// What a new root may sign for: what is wished, what is private, and the names and addresses of the members.
+    pub fn constraints(wished: &[String], roster: &Roster) -> Vec<String> {
+        let subtree = |text: &str| match text.parse::<IpAddr>() {
+            Ok(ip) => format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }),
+            Err(_) => text.trim_matches('.').to_ascii_lowercase(),
+        };
+        let usual = ["internal", "localhost"].into_iter().chain(PRIVATE_NETWORKS);
+        let given = usual.chain(wished.iter().map(String::as_str)).map(subtree);
+        let given = Self { permitted: given.collect(), ..Self::default() };
+        // A name of letters alone may be a top-level domain: a node called `dev` must not permit all of `.dev`.
+        let names = roster.current().map(|member| member.given_name.clone());
+        let hosts = roster.current().flat_map(|member| &member.addresses).map(|at| at.host());
+        let is_host = |name: &String| {
+            !name.bytes().all(|byte| byte.is_ascii_alphabetic())
+                && (name.parse::<IpAddr>().is_ok() || name.parse::<HostName>().is_ok())
+        };
+        let own = names.chain(hosts).filter(|name| is_host(name) && !given.permits(name));
+        let own = own.take(HOSTS_MAX).map(|name| subtree(&name));
+        Vec::from_iter(own.chain(given.permitted.iter().cloned()).collect::<BTreeSet<_>>())
+    }
+
+    /// The roots that clients should trust, in PEM.
+    pub fn roots(&self) -> String {
+        format!("{}{}", self.certificate, self.next_certificate.as_deref().unwrap_or_default())
+    }
+
+    /// Changes when a rotation begins or ends, since leaves need another chain then.
+    pub fn generation(&self) -> u64 {
+        super::digest(&(&self.certificate, &self.next_certificate))
+    }
+
+    /// Whether a text is an IP address in one of the [`PRIVATE_NETWORKS`].
+    pub(super) fn is_private(host: &str) -> bool {
+        host.parse().is_ok_and(|ip| PRIVATE_NETWORKS.iter().any(|net| is_in(ip, net) == Some(true)))
+    }
+
+    /// Whether it may sign for a DNS name or an IP address. During a rotation both roots must permit it.
+    pub fn permits(&self, name: &str) -> bool {
+        let covers = |subtree: &String| match name.parse() {
+            Ok(ip) => is_in(ip, subtree).unwrap_or(false),
+            Err(_) => name.strip_suffix(subtree).is_some_and(|s| s.is_empty() || s.ends_with('.')),
+        };
+        [&self.permitted, &self.next_permitted]
+            .iter()
+            .all(|it| it.is_empty() || it.iter().any(covers))
+    }
+}
+
+fn is_in(ip: IpAddr, network: &str) -> Option<bool> {
+    let (base, prefix) = network.split_once('/')?;
+    let common = match (ip, base.parse().ok()?) {
+        (IpAddr::V4(ip), IpAddr::V4(base)) => (ip.to_bits() ^ base.to_bits()).leading_zeros(),
+        (IpAddr::V6(ip), IpAddr::V6(base)) => (ip.to_bits() ^ base.to_bits()).leading_zeros(),
+        _ => return None,
+    };
+    Some(common >= prefix.parse().ok()?)
+}

@@ -1,0 +1,85 @@
+//! The fleet as one node sees it at one moment.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use peerage_cluster::roster::Roster;
+use peerage_types::id::NodeId;
+
+use super::budget::Budget;
+use super::{Catalog, MINUTE_MS, SECOND_MS, digest};
+
+/// How long a node that has just started listens to the others before it acts on what it knew before.
+pub(super) const SETTLING_MS: u64 = 3 * SECOND_MS;
+
+/// All that decisions on certificates rest on. Times are in milliseconds since 1970.
+#[derive(Debug, Clone)]
+pub struct Fleet {
+    /// Settings and records.
+    pub catalog: Arc<Catalog>,
+    /// The members.
+    pub roster: Arc<Roster>,
+    /// The members that are down or stopped, and since when.
+    pub away: BTreeMap<NodeId, u64>,
+    /// The node that looks.
+    pub me: NodeId,
+    /// When that node started. It may not have heard yet what happened before.
+    pub started_ms: u64,
+    /// The time.
+    pub now_ms: u64,
+}
+
+impl Fleet {
+    /// The members that are not away.
+    pub fn present(&self) -> impl Iterator<Item = NodeId> {
+        self.roster.current().map(|member| member.id).filter(|id| !self.away.contains_key(id))
+    }
+
+    /// Whether something can have happened at this time. What a wrong clock wrote must not hold the fleet up.
+    pub(super) fn is_credible(&self, at_ms: u64) -> bool {
+        at_ms <= self.now_ms + 10 * MINUTE_MS
+    }
+
+    /// How many present members come before this node for a job.
+    pub fn rank(&self, job: &str) -> usize {
+        ranked(job, self.present()).iter().take_while(|node| **node != self.me).count()
+    }
+
+    /// When this node registers an account or finishes its rollover; `None` where there is nothing to finish. The
+    /// node that wrote the account goes first.
+    pub fn settling_ms(&self, account: &str) -> Option<u64> {
+        let setting = self.catalog.accounts.get(account)?;
+        setting.value.as_ref().ok().filter(|account| account.is_unsettled())?;
+        let turns = 1 + self.rank(account) as u64;
+        let due_ms = match self.away.get(&setting.writer) {
+            _ if setting.writer == self.me => 0,
+            Some(since_ms) => since_ms + turns * 5 * SECOND_MS,
+            None => setting.changed_ms + turns * MINUTE_MS,
+        };
+        Some(due_ms.max(self.started_ms + SETTLING_MS))
+    }
+
+    /// What is left at the CA with this directory.
+    pub(super) fn budget(&self, directory: &str) -> Budget {
+        let (all, ca) =
+            (self.catalog.records.values().flat_map(|it| &it.spent), digest(&directory));
+        Budget::after(all.filter(|spent| spent.ca == ca && self.is_credible(spent.at_ms)).collect())
+    }
+
+    /// How much an order counts, in percent. A side of a partition pays for the other sides, too, so that it spends
+    /// only its share.
+    pub(super) fn weight(&self) -> u64 {
+        (100 * self.roster.count() / self.present().count().max(1)) as u64
+    }
+}
+
+/// The nodes in the order in which they do a job (rendezvous hashing).
+pub(super) fn ranked(job: &str, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
+    let (mut nodes, job) = (Vec::from_iter(nodes), digest(&job));
+    // Ids are random, so a multiplication mixes well enough, and costs little at 1,000 nodes.
+    nodes.sort_by_key(|node| {
+        let id = u64::from_be_bytes(*node.as_bytes().first_chunk().expect("an id has 32 bytes"));
+        ((id ^ job).wrapping_mul(0x9e37_79b9_7f4a_7c15), *node)
+    });
+    nodes
+}

@@ -1,0 +1,58 @@
+//! Certificates: which node needs one, when, who orders it, and whose turn it is at the CA.
+//!
+//! Settings say what is wanted: [`Account`], [`Plugin`], [`Spec`] and the Data Center's own [`Authority`]. A
+//! [`Record`] in the replica says how far each certificate has come. Every decision follows from these two and
+//! from the time, so any node goes on where another one stopped. The protocol is ACME (RFC 8555) with renewal
+//! information (RFC 9773).
+
+mod account;
+mod authority;
+mod budget;
+mod caa;
+mod catalog;
+pub mod challenge;
+mod duty;
+mod fleet;
+mod pause;
+mod plan;
+mod plugin;
+mod progress;
+mod queue;
+mod record;
+mod renewal;
+mod spec;
+
+#[cfg(any(test, feature = "test-util"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+
+pub use account::{Account, DIRECTORIES, Limits};
+pub use authority::Authority;
+pub use budget::{Bucket, Limit, Spent};
+pub use caa::Caa;
+pub use catalog::{ACCOUNTS, AUTHORITY, CERTS, Catalog, PLUGINS, Setting};
+pub use duty::{Case, Duty, Reason};
+pub use fleet::Fleet;
+pub use pause::{Errand, Pauses};
+pub use plan::{Cost, Plan};
+pub use plugin::{Challenge, Finding, Method, Plugin, SelfCheck};
+pub use queue::{Hold, Holds, Turn};
+pub use record::{
+    Deployed, Entry, Issued, Key, Leaf, Material, Order, Outcome, Permit, Record, Revocation, Slot,
+    Source, Step, Trouble, Window,
+};
+pub use renewal::retry_delay_ms;
+pub use spec::{Files, Issuer, KeyType, Shape, Spec};
+
+const SECOND_MS: u64 = 1000;
+const MINUTE_MS: u64 = 60 * SECOND_MS;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// A hash of a value that is the same on every node.
+pub fn digest(value: &impl serde::Serialize) -> u64 {
+    use sha2::Digest as _;
+    let hash = sha2::Sha256::digest(serde_json::to_vec(value).unwrap_or_default());
+    u64::from_be_bytes(*hash.first_chunk().expect("a SHA-256 has 32 bytes"))
+}

@@ -1,0 +1,126 @@
+//! What a node writes into a record as a certificate comes along.
+
+use peerage_types::id::NodeId;
+
+use super::budget::{Bucket, buckets};
+use super::{
+    Case, Deployed, Issued, Key, Leaf, Limit, Limits, Order, Source, Spent, Step, Trouble, digest,
+    retry_delay_ms,
+};
+
+/// How many entries of the budget one record keeps.
+const SPENT_MAX: usize = 256;
+
+/// How much of the words of a failure is kept, in characters.
+const WORDS_MAX: usize = 2000;
+
+impl<'f> Case<'f> {
+    /// The order for a new attempt by this node. It resumes the order at the CA if that is for the same.
+    pub fn queued(&self, key: &Key, attempt: u64) -> Order {
+        let (before, subject) = (self.record.order.as_ref(), self.subject(key));
+        Order {
+            holder: self.fleet.me,
+            attempt: Some(attempt),
+            step: Step::Queued,
+            at_ms: self.fleet.now_ms,
+            subject,
+            replaces: self.record.serial().map(str::to_owned),
+            url: before.filter(|order| order.subject == subject).and_then(|it| it.url.clone()),
+            challenges: before.map(|order| order.challenges.clone()).unwrap_or_default(),
+        }
+    }
+
+    /// The entry for a certificate that came at this time, and was ordered as this case says.
+    pub fn issued(&self, leaf: Leaf, key: Key, source: Source, at_ms: u64) -> Issued {
+        let (window, before) = (self.record.window.as_ref(), self.record.issued.as_ref());
+        let hurried =
+            before.filter(|it| it.source == source).map_or(0, |it| it.hurried_next(window));
+        let (ordered, fulfils) = (digest(&self.names), self.asked_ms());
+        Issued { leaf, ordered, key, source, at_ms, fulfils, hurried }
+    }
+
+    /// The entry for an attempt that failed at this time. `pause_ms` is as in [`Trouble`].
+    pub fn failed(&self, words: &str, at_ms: u64, pause_ms: u64) -> Trouble {
+        let count = self.trouble().map_or(1, |before| before.count.saturating_add(1));
+        // The attempts are densest around the end of the certificate.
+        let left_ms = self.record.issued.as_ref().map(|it| it.leaf.until_ms.abs_diff(at_ms));
+        Trouble {
+            words: words.chars().take(WORDS_MAX).collect(),
+            count,
+            at_ms,
+            retry_ms: at_ms + retry_delay_ms(self.spec.retry, count, left_ms),
+            pause_ms,
+            account: self.spec.account().map(str::to_owned),
+            basis: self.basis(),
+            after: self.record.serial().map(str::to_owned),
+        }
+    }
+
+    /// The certificate that an order may name as replaced: only its own CA and account know it.
+    pub fn replaced(&self) -> Option<&'f str> {
+        let issued = self.record.issued.as_ref()?;
+        let is_same = self.source().is_ok_and(|source| source == issued.source);
+        issued
+            .leaf
+            .renewal_id
+            .as_deref()
+            .filter(|_| is_same && issued.ordered == digest(&self.names))
+    }
+
+    /// The buckets that its next certificate takes from. A renewal takes from that of its set alone, and inside the
+    /// CA's window from none.
+    pub fn buckets(&self) -> Vec<Bucket> {
+        let (Some(account), Ok(names)) = (self.spec.account(), &self.names) else {
+            return Vec::new();
+        };
+        let Ok(said) = self.fleet.catalog.account(account) else { return Vec::new() };
+        let is_in_window =
+            |it: &super::Window| (it.from_ms..it.until_ms).contains(&self.fleet.now_ms);
+        let is_free =
+            self.record.window.as_ref().is_some_and(is_in_window) && self.replaced().is_some();
+        if is_free || said.limits() == Limits::None {
+            return Vec::new();
+        }
+        let is_renewal = self.record.issued.as_ref().is_some_and(|issued| {
+            issued.leaf.names == *names
+                && matches!(&issued.source, Source::Acme { directory, .. } if *directory == said.directory)
+        });
+        let is_open = self.record.order.as_ref().is_some_and(|order| order.url.is_some());
+        let mut all = buckets(account, names);
+        all.retain(|(limit, _)| match limit {
+            Limit::Orders => !is_renewal && !is_open,
+            Limit::Domain => !is_renewal,
+            Limit::Set | Limit::Failures => true,
+        });
+        all
+    }
+
+    /// Those of its [buckets](Self::buckets) that the CA takes from when it signs, and not when it opens the order.
+    pub fn buckets_of_issuance(&self) -> Vec<Bucket> {
+        self.buckets().into_iter().filter(|(limit, _)| *limit != Limit::Orders).collect()
+    }
+
+    /// What the record has spent after it took from these buckets.
+    pub fn spent(&self, directory: &str, taken: impl IntoIterator<Item = Bucket>) -> Vec<Spent> {
+        let (ca, at_ms, weight) = (digest(&directory), self.fleet.now_ms, self.fleet.weight());
+        let new =
+            taken.into_iter().map(|(limit, subject)| Spent { ca, limit, subject, at_ms, weight });
+        let old = self.record.spent.iter().filter(|spent| spent.matters(at_ms)).cloned();
+        new.chain(old).take(SPENT_MAX).collect()
+    }
+
+    /// The hash of the certificate in force and of where it goes; `None` where there is none.
+    pub fn deployment(&self) -> Option<u64> {
+        let Issued { leaf, at_ms, .. } = self.record.issued.as_ref()?;
+        Some(digest(&(&leaf.serial, at_ms, &self.spec.files, self.spec.web)))
+    }
+
+    /// What a node says of deploying that; `None` where it has not tried yet.
+    pub fn deployed(&self, node: NodeId) -> Option<&'f Deployed> {
+        let deployed = self.fleet.catalog.record(&self.slot.of(Some(node))).deployed.as_ref();
+        deployed.filter(|deployed| {
+            Some(deployed.subject) == self.deployment()
+                && (deployed.fault.is_none() || deployed.basis == self.basis())
+        })
+    }
+}

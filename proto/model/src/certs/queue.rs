@@ -1,0 +1,228 @@
+//! The orders that wait for one account, and which of them may go to the CA now.
+//!
+//! Every node can work this out. One node, the clerk of the account, writes the permits, so that two nodes do not
+//! spend the same token.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use peerage_crdt::{Edit, Path};
+
+use super::budget::Budget;
+use super::pause::PAUSE_MAX_MS;
+use super::{Case, Errand, Fleet, Limit, MINUTE_MS, Record, SECOND_MS, Slot, Trouble};
+
+/// How many orders of one account are open at once.
+const OPEN_MAX: usize = 16;
+
+/// How many deputies a clerk has, and how long each waits for the node before it.
+const DEPUTIES: usize = 2;
+const DEPUTY_WAITS_MS: u64 = 20 * SECOND_MS;
+
+/// How long a rollover holds orders back. One that is stuck leaves the old key in force.
+const ROLLOVER_MAX_MS: u64 = 5 * MINUTE_MS;
+
+/// An order that waits for its permit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Turn {
+    /// Its certificate.
+    pub slot: Slot,
+    /// Its attempt.
+    pub attempt: u64,
+    /// What keeps it back; `None` where it may go.
+    pub hold: Option<Hold>,
+}
+
+/// What keeps an order back. Times are in milliseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Hold {
+    /// The account is being registered, or gets another key.
+    Account,
+    /// The CA is left alone until then, because of this answer.
+    Paused(u64, String),
+    /// This limit is used up for this subject until then.
+    Limit(u64, Limit, String),
+    /// Other orders are open: many, or one for the same name.
+    Busy,
+}
+
+impl Hold {
+    /// When it ends, where that is known.
+    pub fn until_ms(&self) -> Option<u64> {
+        match self {
+            Self::Paused(until_ms, _) | Self::Limit(until_ms, ..) => Some(*until_ms),
+            Self::Account | Self::Busy => None,
+        }
+    }
+}
+
+impl fmt::Display for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Account => f.write_str("its account is being registered, or gets a new key"),
+            Self::Paused(_, words) => write!(f, "all orders of its account pause: {words}"),
+            Self::Limit(_, limit, subject) => {
+                write!(f, "{subject} has reached the limit of {}", limit.words())
+            }
+            Self::Busy => f.write_str("other orders go first"),
+        }
+    }
+}
+
+/// What keeps each waiting order back.
+pub type Holds = BTreeMap<Slot, Hold>;
+
+impl Fleet {
+    /// What keeps the orders of all accounts back.
+    pub fn holds(&self) -> Holds {
+        let turns = self.catalog.accounts.keys().flat_map(|account| self.queue(account));
+        turns.filter_map(|turn| Some((turn.slot, turn.hold?))).collect()
+    }
+
+    /// The orders of an account that wait for a permit, the most urgent first.
+    pub fn queue(&self, account: &str) -> Vec<Turn> {
+        let Ok(said) = self.catalog.account(account) else { return Vec::new() };
+        let (open, mut waiting): (Vec<_>, Vec<_>) =
+            self.attempts(account).partition(|case| case.record.permit.is_some());
+        if waiting.is_empty() {
+            return Vec::new();
+        }
+        waiting.sort_by_key(|case| {
+            let ends = case.record.issued.as_ref().map_or(u64::MAX, |it| it.leaf.until_ms);
+            (ends, case.record.order.as_ref().map(|order| order.at_ms))
+        });
+        let (pause, open_max) = self.pause(account);
+        let is_recent =
+            self.catalog.accounts[account].changed_ms.abs_diff(self.now_ms) < ROLLOVER_MAX_MS;
+        let is_held = said.is_unsettled() && (said.url.is_none() || is_recent);
+        let common = is_held.then_some(Hold::Account).or(pause);
+        let mut open_orders = OpenOrders {
+            budget: self.budget(&said.directory),
+            names: BTreeSet::new(),
+            room: open_max,
+        };
+        open.iter().for_each(|case| open_orders.add(case));
+        let turn = |case: Case| {
+            let hold = common.clone().or_else(|| open_orders.hold(&case));
+            if hold.is_none() {
+                open_orders.add(&case);
+            }
+            Some(Turn { attempt: case.record.order.as_ref()?.attempt?, slot: case.slot, hold })
+        };
+        waiting.into_iter().filter_map(turn).collect()
+    }
+
+    /// Whether any order of an account is at the CA now.
+    pub fn has_open_orders(&self, account: &str) -> bool {
+        self.attempts(account).any(|case| case.record.permit.is_some())
+    }
+
+    /// The certificates of an account on whose orders a node works or waits.
+    fn attempts(&self, account: &str) -> impl Iterator<Item = Case<'_>> {
+        self.catalog.records.iter().filter_map(move |(slot, record)| {
+            let order = record.order.as_ref().filter(|order| order.attempt.is_some())?;
+            let case = self.case(slot).filter(|case| case.spec.account() == Some(account))?;
+            let is_held = self.roster.is_current(&order.holder)
+                && !self.away.contains_key(&order.holder)
+                && !case.spec.disable;
+            (is_held && case.stalls_ms() > self.now_ms).then_some(case)
+        })
+    }
+
+    /// The failure in a record, if the CA of this account caused it.
+    pub(super) fn pause_in<'r>(&self, record: &'r Record, account: &str) -> Option<&'r Trouble> {
+        record.trouble.as_ref().filter(|it| {
+            it.pause_ms > 0 && it.account.as_deref() == Some(account) && self.is_credible(it.at_ms)
+        })
+    }
+
+    /// The pause that the CA has caused, and how many orders may be open. After a pause one order goes ahead alone.
+    fn pause(&self, account: &str) -> (Option<Hold>, usize) {
+        let Some((until_ms, words)) = self.pause_of_orders(account) else {
+            return (None, OPEN_MAX);
+        };
+        let mut issued = self.records_of(account).filter_map(|record| record.issued.as_ref());
+        let open_max = if issued.any(|issued| issued.at_ms > until_ms) { OPEN_MAX } else { 1 };
+        ((until_ms > self.now_ms).then(|| Hold::Paused(until_ms, words.to_owned())), open_max)
+    }
+
+    /// For how long an errand of an account still waits, and the CA's words; `None` where it may go.
+    pub fn pause_of(&self, account: &str, errand: Errand) -> Option<(Duration, &str)> {
+        let directory = &self.catalog.account(account).ok()?.directory;
+        let own = self.catalog.pauses.get(account).and_then(|pauses| pauses.of(errand, directory));
+        let own = own.filter(|(at_ms, ..)| self.is_credible(*at_ms));
+        let own = own.map(|(_, until_ms, words)| (until_ms, words));
+        // A key that may be stolen is replaced also while orders pause.
+        let of_orders = self.pause_of_orders(account).filter(|_| errand == Errand::Window);
+        let (until_ms, words) = own.max(of_orders).filter(|(until, _)| *until > self.now_ms)?;
+        Some((Duration::from_millis(until_ms - self.now_ms), words))
+    }
+
+    /// The edit that tells all nodes that the CA has answered an errand with these words, and wants them to wait.
+    pub fn pausing(
+        &self,
+        account: &str,
+        errand: Errand,
+        wait: Duration,
+        words: &str,
+    ) -> Option<(Path, Edit)> {
+        let directory = &self.catalog.account(account).ok()?.directory;
+        errand.pausing((account, directory), self.now_ms, wait, words)
+    }
+
+    /// When the latest pause ends or has ended that an order of this account met, and the CA's words.
+    fn pause_of_orders(&self, account: &str) -> Option<(u64, &str)> {
+        let troubles = self.records_of(account).filter_map(|it| self.pause_in(it, account));
+        troubles.map(|it| (it.pause_ms.min(it.at_ms + PAUSE_MAX_MS), it.words.as_str())).max()
+    }
+
+    fn records_of(&self, account: &str) -> impl Iterator<Item = &Record> {
+        self.catalog.records.iter().filter_map(move |(slot, record)| {
+            (self.catalog.spec(&slot.name).ok()?.account() == Some(account)).then_some(&**record)
+        })
+    }
+
+    /// From when on this node writes the permit of an order that could have had one since `since_ms`; `None` where it
+    /// leaves that to others. `rank` is its [rank](Self::rank) for the account. The clerk goes first, then its
+    /// deputies, and at last each node permits its own orders: a living clerk may run an older version, or have a full
+    /// disk.
+    pub fn permitting_ms(&self, rank: usize, slot: &Slot, since_ms: u64) -> Option<u64> {
+        let order = self.catalog.record(slot).order.as_ref();
+        let may = rank <= DEPUTIES || order.is_some_and(|order| order.holder == self.me);
+        may.then(|| since_ms + rank.min(DEPUTIES + 1) as u64 * DEPUTY_WAITS_MS)
+    }
+}
+
+/// What the open orders have taken.
+struct OpenOrders {
+    budget: Budget,
+    names: BTreeSet<String>,
+    room: usize,
+}
+
+impl OpenOrders {
+    fn add(&mut self, case: &Case) {
+        self.room = self.room.saturating_sub(1);
+        self.names.extend(hosts(case));
+        for bucket in case.buckets() {
+            self.budget.take(bucket, case.fleet.now_ms, case.fleet.weight());
+        }
+    }
+
+    fn hold(&self, case: &Case) -> Option<Hold> {
+        if self.room == 0 || hosts(case).any(|host| self.names.contains(&host)) {
+            return Some(Hold::Busy);
+        }
+        let now_ms = case.fleet.now_ms;
+        let buckets = hosts(case).map(|host| (Limit::Failures, host)).chain(case.buckets());
+        let (free_ms, (limit, subject)) =
+            buckets.map(|bucket| (self.budget.free_ms(&bucket, 1, now_ms), bucket)).max()?;
+        (free_ms > now_ms).then_some(Hold::Limit(free_ms, limit, subject))
+    }
+}
+
+/// The names that the CA validates: a wildcard is validated at its domain.
+fn hosts<'a>(case: &'a Case) -> impl Iterator<Item = String> + 'a {
+    case.names.iter().flatten().map(|name| name.trim_start_matches("*.").to_owned())
+}

@@ -1,0 +1,50 @@
+//! Which members are themselves guests of other members.
+
+use std::collections::BTreeMap;
+
+use peerage_types::id::NodeId;
+
+use super::guest::GuestKey;
+use super::inventory::Inventory;
+
+/// What a guest and the host inside it both know.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Trait<'i> {
+    Machine(u64),
+    Mac(&'i str),
+}
+
+/// For each member that is a guest: the node on which it runs, and the guest. A member is found by its machine id or by
+/// a MAC address. One that fits several guests is not placed, and no member is placed below itself.
+pub fn hosts(inventories: &[(NodeId, &Inventory)]) -> BTreeMap<NodeId, (NodeId, GuestKey)> {
+    let mut members: BTreeMap<Trait<'_>, Vec<NodeId>> = BTreeMap::new();
+    for (node, inventory) in inventories {
+        for known in traits(inventory.machine, &inventory.macs) {
+            members.entry(known).or_default().push(*node);
+        }
+    }
+    let mut fitting: BTreeMap<NodeId, Vec<(NodeId, GuestKey)>> = BTreeMap::new();
+    for (host, inventory) in inventories {
+        for guest in &inventory.guests {
+            // What several members have tells nothing: Docker gives the same MAC address on each host.
+            let found = traits(guest.machine, &guest.macs).filter_map(|known| members.get(&known));
+            let member = found.filter(|all| all.len() == 1).map(|all| all[0]).find(|it| it != host);
+            if let Some(member) = member {
+                fitting.entry(member).or_default().push((*host, guest.full_key()));
+            }
+        }
+    }
+    let mut placed: BTreeMap<NodeId, (NodeId, GuestKey)> = BTreeMap::new();
+    for (member, guests) in fitting {
+        let Ok([(host, guest)]) = <[_; 1]>::try_from(guests) else { continue };
+        let mut above = std::iter::successors(Some(host), |node| Some(placed.get(node)?.0));
+        if !above.any(|node| node == member) {
+            placed.insert(member, (host, guest));
+        }
+    }
+    placed
+}
+
+fn traits(machine: Option<u64>, macs: &[String]) -> impl Iterator<Item = Trait<'_>> {
+    machine.map(Trait::Machine).into_iter().chain(macs.iter().map(|mac| Trait::Mac(mac)))
+}

@@ -1,0 +1,235 @@
+//! Targets, and what each kind of them is sent.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use peerage_types::text::url_encoded;
+use peerage_types::web_request::WebRequest;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{Notification, Severity};
+
+/// How long the address, the headers and the body of a webhook may become together, in bytes.
+const FILLED_BYTES_MAX: usize = 256 * 1024;
+
+/// The last second that RFC 3339 can write.
+const LAST_S: u64 = 253_402_300_799;
+
+/// A document below `notify/` that is no matcher, with its secrets open.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+pub enum Target {
+    /// Mail by the command `sendmail` that root lists on the node.
+    Sendmail(Mail),
+    /// Mail by a mail server.
+    Smtp(Smtp),
+    /// A Gotify server.
+    Gotify(Gotify),
+    /// Any HTTP server.
+    Webhook(Webhook),
+}
+
+/// Who sends a mail, and who gets it.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Mail {
+    /// Who gets it.
+    pub mailto: Vec<String>,
+    /// The address of the sender.
+    pub from_address: Option<String>,
+    /// The name of the sender.
+    pub author: String,
+}
+
+/// A mail server.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Smtp {
+    /// Its name or address.
+    pub server: String,
+    port: Option<u16>,
+    /// How the connection is encrypted.
+    pub mode: Security,
+    /// Who signs in.
+    pub username: Option<String>,
+    /// The password of that user.
+    pub password: Option<String>,
+    /// The mail.
+    #[serde(flatten)]
+    pub mail: Mail,
+}
+
+/// How a connection with a mail server is encrypted (RFC 8314).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Security {
+    /// From the first byte on.
+    Tls,
+    /// After the greeting; a server that does not offer it gets nothing.
+    Starttls,
+    /// Not at all.
+    Insecure,
+}
+
+impl Smtp {
+    /// Its port.
+    pub fn port(&self) -> u16 {
+        self.port.unwrap_or(match self.mode {
+            Security::Tls => 465,
+            Security::Starttls => 587,
+            Security::Insecure => 25,
+        })
+    }
+}
+
+/// A Gotify server.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Gotify {
+    server: String,
+    token: String,
+}
+
+impl Gotify {
+    /// The request that brings it a letter.
+    pub fn request(&self, letter: &Letter) -> WebRequest {
+        let priority = match letter.notification.severity {
+            Severity::Info => 1,
+            Severity::Notice | Severity::Unknown => 3,
+            Severity::Warning => 5,
+            Severity::Error => 9,
+        };
+        let body = json!({"title": letter.title(), "message": letter.text(), "priority": priority});
+        let url = format!("{}/message", self.server.trim_end_matches('/'));
+        let mut request = WebRequest::post(url, "application/json", body.to_string());
+        request.headers.push(("x-gotify-key".to_owned(), self.token.clone()));
+        request
+    }
+}
+
+/// Any HTTP server.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Webhook {
+    url: String,
+    method: String,
+    #[serde(default)]
+    header: BTreeMap<String, String>,
+    body: Option<String>,
+    #[serde(default)]
+    secret: BTreeMap<String, String>,
+}
+
+impl Webhook {
+    /// The request that brings it a letter. Without a `body`, all values of the letter are sent as JSON.
+    ///
+    /// # Errors
+    /// A placeholder is wrong, or the request becomes too long. The words quote no secret.
+    pub fn request(&self, letter: &Letter) -> Result<WebRequest, String> {
+        let (values, mut room) = (letter.values(), FILLED_BYTES_MAX);
+        let mut filled = |text: &str| self.filled(text, &values, &mut room);
+        let body = match &self.body {
+            Some(body) => filled(body)?,
+            None if self.method == "get" => String::new(),
+            None => json!(values).to_string(),
+        };
+        let is_json = serde_json::from_str::<Value>(&body).is_ok();
+        let media_type = if is_json { "application/json" } else { "text/plain; charset=utf-8" };
+        let mut request = WebRequest::post(filled(&self.url)?, media_type, body);
+        request.method = self.method.to_uppercase();
+        for (name, value) in &self.header {
+            request.headers.push((name.clone(), filled(value)?));
+        }
+        Ok(request)
+    }
+
+    /// A text with values in place of `{{ NAME }}`, `{{ NAME|tojson }}` and `{{ NAME|urlencode }}`.
+    fn filled(&self, mut text: &str, values: &Values, room: &mut usize) -> Result<String, String> {
+        let mut filled = String::new();
+        while let Some((before, rest)) = text.split_once("{{") {
+            let (inner, rest) = rest.split_once("}}").ok_or("a {{ has no }} behind it")?;
+            let (name, filter) = inner.split_once('|').unwrap_or((inner, ""));
+            let name = name.trim();
+            let value = match name.strip_prefix("secrets.") {
+                Some(secret) => self.secret.get(secret),
+                None => values.get(name),
+            };
+            let value = value.ok_or_else(|| {
+                let known = Vec::from_iter(values.keys().copied()).join(", ");
+                format!("there is no value {name:.40}: there are {known}, and secrets.NAME")
+            })?;
+            let value = match filter.trim() {
+                "" => value.clone(),
+                "tojson" => json!(value).to_string(),
+                "urlencode" => url_encoded(value, false),
+                other => {
+                    return Err(format!(
+                        "there is no filter {other:.40}: take tojson or urlencode"
+                    ));
+                }
+            };
+            let left = room.checked_sub(before.len() + value.len());
+            *room =
+                left.ok_or_else(|| format!("the request is longer than {FILLED_BYTES_MAX} bytes"))?;
+            filled.extend([before, &value]);
+            text = rest;
+        }
+        Ok(filled + text)
+    }
+}
+
+/// The values of a letter, by the names that webhooks know them by.
+type Values = BTreeMap<&'static str, String>;
+
+/// A notification with where it comes from.
+#[derive(Debug, Clone)]
+pub struct Letter {
+    /// The name of the Data Center.
+    pub datacenter: String,
+    /// The name of the node that says so, as its connection proves it.
+    pub witness: String,
+    /// What it says.
+    pub notification: Notification,
+}
+
+impl Letter {
+    /// The subject and the text of one mail with these letters. The gravest one gives the subject.
+    pub fn mail(letters: &[Self]) -> (String, String) {
+        let gravest = letters.iter().rev().max_by_key(|letter| letter.notification.severity);
+        let mut subject = gravest.map(Self::title).unwrap_or_default();
+        if letters.len() > 1 {
+            subject += &format!(", and {} more", letters.len() - 1);
+        }
+        (subject, letters.iter().map(|letter| letter.text() + "\n\n").collect())
+    }
+
+    fn title(&self) -> String {
+        let Notification { severity, kind, node, path, .. } = &self.notification;
+        let about = if path.is_empty() { node } else { path };
+        let title = format!("[{}] {}: {kind} {about}", self.datacenter, severity.word());
+        title.trim_end().to_owned()
+    }
+
+    fn text(&self) -> String {
+        let Notification { message, severity, .. } = &self.notification;
+        format!("{message}\n({}, seen by {} at {})", severity.word(), self.witness, self.time())
+    }
+
+    fn time(&self) -> String {
+        let since = Duration::from_secs((self.notification.at_ms / 1000).min(LAST_S));
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + since).to_string()
+    }
+
+    fn values(&self) -> Values {
+        let Notification { severity, kind, node, path, message, .. } = self.notification.clone();
+        Values::from([
+            ("datacenter", self.datacenter.clone()),
+            ("kind", kind),
+            ("message", message),
+            ("node", node),
+            ("path", path),
+            ("severity", severity.word().to_owned()),
+            ("time", self.time()),
+            ("title", self.title()),
+            ("witness", self.witness.clone()),
+        ])
+    }
+}

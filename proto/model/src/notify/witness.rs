@@ -1,0 +1,91 @@
+//! How the events of a node become notifications.
+
+use std::collections::BTreeMap;
+
+use peerage_types::notice::NoticeKind;
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+
+use super::{EventId, Notification, Severity};
+
+/// Of how many different events a witness counts the repetitions.
+const RECENT_MAX: usize = 4096;
+
+/// A node as a witness. It gives an event the id that other witnesses give to it.
+#[derive(Debug, Default)]
+pub struct Witness {
+    /// For recent events that can happen again: when they were seen last, in seconds, and how often before that.
+    /// So a node that goes down twice within seconds is told down twice.
+    recent: BTreeMap<u64, (u64, u64)>,
+}
+
+impl Witness {
+    /// The notification of an event; `None` where people need not hear of it.
+    pub fn see(
+        &mut self,
+        kind: &str,
+        node: Option<&str>,
+        message: &str,
+        data: &Value,
+        at_ms: u64,
+    ) -> Option<Notification> {
+        let severity = severity(kind, data)?;
+        let node = node.unwrap_or_default();
+        let id = if !data["stamp"].is_null() || !data["ended_ms"].is_null() {
+            // A node that was away sees such an event much later than the others.
+            EventId { hash: hash(&[kind.as_bytes(), data.to_string().as_bytes()]), at_s: 0 }
+        } else {
+            // Each witness tells its own evidence of who is alive.
+            let words = if data["was"].is_null() { message } else { "" };
+            self.counted(hash(&[kind, node, words].map(str::as_bytes)), at_ms / 1000)
+        };
+        let path = data["path"].as_str().unwrap_or_default();
+        let [kind, node, path, message] = [kind, node, path, message].map(str::to_owned);
+        Some(Notification { id, at_ms, severity, kind, node, path, message }.bounded())
+    }
+
+    fn counted(&mut self, hash: u64, at_s: u64) -> EventId {
+        self.recent.retain(|_, (last_s, _)| last_s.abs_diff(at_s) <= 2 * EventId::APART_S);
+        let before = self.recent.remove(&hash).map_or(0, |(_, before)| before + 1);
+        if self.recent.len() < RECENT_MAX {
+            self.recent.insert(hash, (at_s, before));
+        }
+        EventId { hash: hash.wrapping_add(before), at_s }
+    }
+}
+
+/// Whether nobody is to hear of an event about a node that is in maintenance. That it is back is told, since it may have
+/// been told down before the maintenance; so is what threatens its data, and what people do on it.
+pub fn is_expected_in_maintenance(kind: &str, data: &Value) -> bool {
+    let is_harmless = || NoticeKind::ALL.iter().any(|one| one.word() == kind && !one.is_grave());
+    matches!(kind, "down" | "stopped" | "path" | "guest")
+        || (data["notice"] == "begins" && is_harmless())
+}
+
+fn severity(kind: &str, data: &Value) -> Option<Severity> {
+    let is_grave = || NoticeKind::ALL.iter().any(|one| one.word() == kind && one.is_grave());
+    Some(match (kind, data["notice"].as_str()) {
+        (_, Some("begins")) if is_grave() => Severity::Error,
+        (_, Some("begins")) => Severity::Warning,
+        (_, Some(_)) => Severity::Notice,
+        // A suspicion ends within seconds, and an agent that starts meets all members anew.
+        ("suspect" | "unknown", _) => return None,
+        ("alive", _) if data["was"] == "suspect" || data["was"] == "unknown" => return None,
+        ("down", _) => Severity::Error,
+        ("duplicate" | "objected" | "sign-in-failed" | "unaccepted", _) => Severity::Warning,
+        ("guest", _) if data["state"] == "crashed" => Severity::Warning,
+        ("guest-power", _) if data["step"] == "failed" => Severity::Warning,
+        ("guest" | "guest-power" | "path" | "settings" | "signed-in", _) => Severity::Info,
+        _ => Severity::Notice,
+    })
+}
+
+/// A hash that is the same on all nodes and in all versions.
+pub(super) fn hash(parts: &[&[u8]]) -> u64 {
+    let mut hash = Sha256::new();
+    for part in parts {
+        hash.update((part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    u64::from_be_bytes(*hash.finalize().first_chunk().expect("SHA-256 has 32 bytes"))
+}

@@ -1,0 +1,259 @@
+//! Whether a document fits its section.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_types::sealing::is_sealed;
+use serde_json::{Map, Value, json};
+use strsim::levenshtein;
+
+use super::fault::{Fault, Wrong, told};
+use super::{Kind, Rule, Section};
+
+/// The field that names the type of a document.
+pub const TYPE: &str = "type";
+
+/// The fields of a document.
+pub type Fields<'d> = BTreeMap<&'d str, &'d Value>;
+
+/// How a value of a kind is described, and an example of one.
+pub(super) struct Described {
+    pub(super) expected: String,
+    pub(super) example: String,
+}
+
+/// All that is wrong with a document. Whether what it names is there is told by
+/// [`super::references`].
+pub fn faults(path: &str, fields: &Fields) -> Vec<Fault> {
+    let Some(section) = Section::of(path) else { return Vec::new() };
+    let mut faults = Vec::new();
+    let mut wrong = |place: &str, wrong| faults.push(Fault { place: place.to_owned(), wrong });
+    match (section.id, section.id_in(path)) {
+        (Some(form), Some(id)) if form.fits(id) => {}
+        (None, None) => {}
+        (form, _) => {
+            let expected = match form {
+                Some(form) => format!("{}/ and {}", section.name, form.expected),
+                None => format!("the path {}, for there is one such document only", section.name),
+            };
+            let id = form.map(|form| format!("/{}", form.example)).unwrap_or_default();
+            let example = format!("{}{id}", section.name);
+            wrong("", Wrong::Value { found: path.to_owned(), expected, example });
+        }
+    }
+    let known = || section.types.iter().map(|one| one.name).collect::<Vec<_>>().join(", ");
+    let named = fields.get(TYPE).copied();
+    let of_type = named.and_then(Value::as_str).and_then(|name| section.of_type(name));
+    if !section.types.is_empty() && of_type.is_none() {
+        match named {
+            Some(Value::String(_)) => wrong(TYPE, Wrong::UnknownType { known: known() }),
+            Some(other) => wrong(TYPE, value_wrong(other, of_types(section))),
+            None => {
+                let Described { expected, example } = of_types(section);
+                wrong(TYPE, Wrong::Missing { expected, example });
+            }
+        }
+        // Which other fields there are, only the type tells.
+        return faults;
+    }
+    let rules: Vec<&Rule> = section.rules(of_type).collect();
+    let is_typed = !section.types.is_empty();
+    let others = fields.iter().filter(|(name, _)| !(is_typed && **name == TYPE));
+    check_fields(&rules, others.map(|(name, value)| (*name, *value)), "", &mut faults);
+    faults
+}
+
+/// What a write would make wrong: the faults of the new state that the old one did not have, and the
+/// changes of fields that stay as they are while the document exists. So a document that does not fit
+/// can be made better step by step.
+pub fn hardened(path: &str, before: &Fields, after: &Fields) -> Vec<Fault> {
+    if after.is_empty() {
+        return Vec::new();
+    }
+    let mut known = BTreeSet::new();
+    if !before.is_empty() {
+        known.extend(faults(path, before));
+    }
+    let mut new: Vec<Fault> =
+        faults(path, after).into_iter().filter(|fault| !known.contains(fault)).collect();
+    let Some(section) = Section::of(path).filter(|_| !before.is_empty()) else { return new };
+    let of_type = before.get(TYPE).and_then(|name| section.of_type(name.as_str()?));
+    let fixed = section.rules(of_type).filter(|rule| rule.fixed).map(|rule| rule.name);
+    let fixed = fixed.chain(of_type.map(|_| TYPE));
+    for name in fixed {
+        if let (Some(was), is) = (before.get(name), after.get(name))
+            && is != Some(was)
+        {
+            new.retain(|fault| fault.place != name);
+            new.push(Fault { place: name.to_owned(), wrong: Wrong::Fixed { value: told(was) } });
+        }
+    }
+    new
+}
+
+fn check_fields<'v>(
+    rules: &[&'static Rule],
+    fields: impl Iterator<Item = (&'v str, &'v Value)>,
+    below: &str,
+    faults: &mut Vec<Fault>,
+) {
+    let place =
+        |name: &str| if below.is_empty() { name.to_owned() } else { format!("{below}.{name}") };
+    let mut missing: BTreeMap<&str, &Rule> =
+        rules.iter().filter(|rule| rule.required).map(|rule| (rule.name, *rule)).collect();
+    for (name, value) in fields {
+        missing.remove(name);
+        match rules.iter().find(|rule| rule.name == name) {
+            // What is sealed was checked before.
+            Some(rule) if rule.secret && is_sealed(value) => {}
+            Some(rule) => {
+                let known = faults.len();
+                check(&rule.kind, value, &place(name), faults);
+                if rule.secret {
+                    faults[known..].iter_mut().for_each(Fault::hide);
+                }
+            }
+            None => {
+                let near = nearest(name, rules.iter().map(|rule| rule.name));
+                faults.push(Fault { place: place(name), wrong: Wrong::Unknown { near } });
+            }
+        }
+    }
+    for (name, rule) in missing {
+        let Described { expected, example } = described(&rule.kind);
+        faults.push(Fault { place: place(name), wrong: Wrong::Missing { expected, example } });
+    }
+}
+
+pub(super) fn check(kind: &'static Kind, value: &Value, place: &str, faults: &mut Vec<Fault>) {
+    let fits = match (kind, value) {
+        (Kind::Text(form), Value::String(text)) => form.fits(text),
+        (Kind::Choice(words), Value::String(text)) => words.contains(&text.as_str()),
+        (Kind::Switch, Value::Bool(_)) => true,
+        (Kind::Whole(least, most), Value::Number(number)) => {
+            number.as_i64().is_some_and(|number| (*least..=*most).contains(&number))
+        }
+        (Kind::Document(..) | Kind::Node, Value::String(text)) => !text.is_empty(),
+        (Kind::List(each), Value::Array(values)) => {
+            let mut seen = BTreeSet::new();
+            for (at, value) in values.iter().enumerate() {
+                check(each, value, &format!("{place}[{at}]"), faults);
+                if !seen.insert(value.to_string()) {
+                    let wrong = Wrong::Twice { value: told(value) };
+                    faults.push(Fault { place: place.to_owned(), wrong });
+                }
+            }
+            true
+        }
+        (Kind::Group(rules), Value::Object(fields)) => {
+            let rules: Vec<&Rule> = rules.iter().collect();
+            check_fields(&rules, pairs(fields), place, faults);
+            true
+        }
+        (Kind::Named(each), Value::Object(fields)) => {
+            for (name, value) in fields {
+                check(each, value, &format!("{place}.{name}"), faults);
+            }
+            true
+        }
+        _ => false,
+    };
+    if !fits {
+        faults.push(Fault { place: place.to_owned(), wrong: value_wrong(value, described(kind)) });
+    }
+}
+
+/// What is meant by a value that somebody typed: `a, b` where a list is expected, and a whole number or
+/// `true` where a text is. What may stand as it is stays.
+pub(super) fn meant(kind: &Kind, value: Value) -> Value {
+    let is_text = |kind: &Kind| {
+        matches!(kind, Kind::Text(_) | Kind::Choice(_) | Kind::Document(..) | Kind::Node)
+    };
+    match (kind, value) {
+        (Kind::List(each), Value::String(text)) => {
+            let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
+            let typed = |part: &str| if is_text(each) { part.into() } else { plain(part) };
+            parts.map(typed).collect()
+        }
+        (Kind::List(each), Value::Array(values)) => {
+            values.into_iter().map(|value| meant(each, value)).collect()
+        }
+        // What is read from a file or a prompt comes as a text, and so do secrets with names.
+        (Kind::Named(_), Value::String(text)) => {
+            serde_json::from_str(&text).map_or(Value::String(text), Value::Object)
+        }
+        (Kind::Choice(words), Value::Number(number)) if words.contains(&&*number.to_string()) => {
+            number.to_string().into()
+        }
+        // A fraction may not print as it was typed.
+        (kind, Value::Number(number)) if is_text(kind) && !number.is_f64() => {
+            number.to_string().into()
+        }
+        (kind, Value::Bool(is)) if is_text(kind) => is.to_string().into(),
+        (_, value) => value,
+    }
+}
+
+fn pairs(fields: &Map<String, Value>) -> impl Iterator<Item = (&str, &Value)> {
+    fields.iter().map(|(name, value)| (name.as_str(), value))
+}
+
+fn value_wrong(value: &Value, Described { expected, example }: Described) -> Wrong {
+    Wrong::Value { found: told(value), expected, example }
+}
+
+fn of_types(section: &Section) -> Described {
+    let names: Vec<_> = section.types.iter().map(|one| one.name).collect();
+    Described { expected: format!("one of {}", names.join(", ")), example: names[0].to_owned() }
+}
+
+/// What a value of this kind is, in words.
+pub(super) fn described(kind: &Kind) -> Described {
+    let (expected, example) = match kind {
+        Kind::Text(form) => (form.expected.to_owned(), form.example.to_owned()),
+        Kind::Choice(words) => (format!("one of {}", words.join(", ")), words[0].to_owned()),
+        Kind::Switch => ("true or false".to_owned(), "true".to_owned()),
+        Kind::Whole(least, i64::MAX) => {
+            (format!("a whole number from {least} on"), least.to_string())
+        }
+        Kind::Whole(least, most) => {
+            (format!("a whole number from {least} to {most}"), least.max(&1).to_string())
+        }
+        Kind::List(each) => {
+            let each = described(each);
+            (
+                format!("a list, each of it {}", each.expected),
+                json!([plain(&each.example)]).to_string(),
+            )
+        }
+        Kind::Group(rules) => {
+            let names: Vec<_> = rules.iter().map(|rule| rule.name).collect();
+            let first = rules.iter().take(1).filter(|rule| !rule.required);
+            let shown = first.chain(rules.iter().filter(|rule| rule.required));
+            let example =
+                shown.map(|rule| (rule.name.to_owned(), plain(&described(&rule.kind).example)));
+            let example = Value::Object(example.collect()).to_string();
+            (format!("an object with any of {}", names.join(", ")), example)
+        }
+        Kind::Named(each) => {
+            let each = described(each);
+            let example = json!({ "name": plain(&each.example) }).to_string();
+            (format!("an object, each value of it {}", each.expected), example)
+        }
+        Kind::Document(section, _) => {
+            (format!("the name of a document below {section}/"), "main".to_owned())
+        }
+        Kind::Node => ("the name of a node".to_owned(), "pve-1".to_owned()),
+    };
+    Described { expected, example }
+}
+
+/// An example as the value that it stands for.
+fn plain(example: &str) -> Value {
+    serde_json::from_str(example).unwrap_or_else(|_| Value::String(example.to_owned()))
+}
+
+/// The name that differs least, if it differs by two letters at most.
+fn nearest(name: &str, known: impl Iterator<Item = &'static str>) -> Option<&'static str> {
+    let distance = known.map(|known| (levenshtein(name, known), known)).min()?;
+    (distance.0 <= 2 && distance.0 < name.chars().count()).then_some(distance.1)
+}

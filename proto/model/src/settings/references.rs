@@ -1,0 +1,153 @@
+//! What documents name: other documents, and nodes.
+
+use peerage_types::sealing::is_sealed;
+use serde_json::Value;
+
+use super::check::{Fields, TYPE};
+use super::{Kind, Rule, Section};
+
+/// A document names another one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reference {
+    /// Where it is named: `zone`, `target[0]`.
+    pub place: String,
+    /// The path of the other document.
+    pub path: String,
+    /// Of which types the other document may be; any where none is named.
+    pub types: &'static [&'static str],
+}
+
+/// The other documents that a document names.
+pub fn references(path: &str, fields: &Fields) -> Vec<Reference> {
+    let mut found = Vec::new();
+    visit(path, fields, &mut |kind, place, value| {
+        if let (Kind::Document(section, types), Some(id)) = (kind, value.as_str()) {
+            found.push(Reference {
+                place: place.to_owned(),
+                path: format!("{section}/{id}"),
+                types,
+            });
+        }
+    });
+    found
+}
+
+/// The nodes that a document names, each with its place.
+pub fn nodes(path: &str, fields: &Fields) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    visit(path, fields, &mut |kind, place, value| {
+        if let (Kind::Node, Some(node)) = (kind, value.as_str()) {
+            found.push((place.to_owned(), node.to_owned()));
+        }
+    });
+    found
+}
+
+/// A value of a field of a document with other names for the nodes that it names; `None` where it
+/// names none.
+pub fn renamed(
+    path: &str,
+    field: &str,
+    value: &Value,
+    name: &dyn Fn(&str) -> String,
+) -> Option<Value> {
+    let rule = Section::of(path)?.rule(field).filter(|rule| names_nodes(&rule.kind))?;
+    Some(with_names(&rule.kind, value, name))
+}
+
+/// Whether a value of this kind can name a document of that section.
+pub(super) fn may_name(kind: &Kind, section: &str) -> bool {
+    match kind {
+        Kind::Document(other, _) => *other == section,
+        Kind::List(each) | Kind::Named(each) => may_name(each, section),
+        Kind::Group(rules) => rules.iter().any(|rule| may_name(&rule.kind, section)),
+        _ => false,
+    }
+}
+
+fn names_nodes(kind: &Kind) -> bool {
+    match kind {
+        Kind::Node => true,
+        Kind::List(each) | Kind::Named(each) => names_nodes(each),
+        _ => false,
+    }
+}
+
+fn with_names(kind: &Kind, value: &Value, name: &dyn Fn(&str) -> String) -> Value {
+    match (kind, value) {
+        (Kind::Node, Value::String(node)) => Value::String(name(node)),
+        (Kind::List(each), Value::Array(values)) => {
+            values.iter().map(|value| with_names(each, value, name)).collect()
+        }
+        (Kind::Named(each), Value::Object(fields)) => {
+            let named =
+                fields.iter().map(|(key, value)| (key.clone(), with_names(each, value, name)));
+            Value::Object(named.collect())
+        }
+        _ => value.clone(),
+    }
+}
+
+fn visit(path: &str, fields: &Fields, see: &mut dyn FnMut(&'static Kind, &str, &Value)) {
+    let Some(section) = Section::of(path) else { return };
+    let of_type = fields.get(TYPE).and_then(|name| section.of_type(name.as_str()?));
+    for rule in section.rules(of_type) {
+        if let Some(value) = fields.get(rule.name) {
+            visit_value(&rule.kind, rule.name, value, see);
+        }
+    }
+}
+
+fn visit_value(
+    kind: &'static Kind,
+    place: &str,
+    value: &Value,
+    see: &mut dyn FnMut(&'static Kind, &str, &Value),
+) {
+    see(kind, place, value);
+    match (kind, value) {
+        (Kind::List(each), Value::Array(values)) => {
+            for (at, value) in values.iter().enumerate() {
+                visit_value(each, &format!("{place}[{at}]"), value, see);
+            }
+        }
+        (Kind::Named(each), Value::Object(fields)) => {
+            for (name, value) in fields {
+                visit_value(each, &format!("{place}.{name}"), value, see);
+            }
+        }
+        (Kind::Group(rules), Value::Object(fields)) => {
+            for Rule { name, kind, .. } in rules.iter() {
+                if let Some(value) = fields.get(*name) {
+                    visit_value(kind, &format!("{place}.{name}"), value, see);
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+/// The documents whose secrets a write would bring to a place that the writer chooses: into the file of a template,
+/// or to another server or unit than the one that they were set for.
+pub fn secrets_given(path: &str, before: &Fields, now: &Fields) -> Vec<String> {
+    let leads: fn(&&&str) -> bool = match Section::of(path).map(|section| section.name) {
+        Some("templates") => {
+            let given = now.get("secrets").and_then(|given| given.as_array()).into_iter().flatten();
+            return given.filter_map(|path| Some(path.as_str()?.to_owned())).collect();
+        }
+        Some("metrics" | "notify") => {
+            |name| !["author", "comment", "disable", "interval", "mailto", "nodes"].contains(name)
+        }
+        Some("storage") => |name| ["options", "server", "share", "subdir", "type"].contains(name),
+        Some("acme/plugins") => |name| ["api", "run"].contains(name),
+        Some("credentials") => |name| ["nodes", "units"].contains(name),
+        _ => return Vec::new(),
+    };
+    let mut leading = before.keys().chain(now.keys()).filter(leads);
+    // A secret that the writer gives is not sealed yet. One that comes back out of history is.
+    let mut sealed =
+        now.iter().filter(|(_, value)| is_sealed(value)).map(|(name, _)| name).peekable();
+    let differs = |name: &&str| before.get(name) != now.get(name);
+    let is_given = sealed.peek().is_some() && (sealed.any(differs) || leading.any(differs));
+    is_given.then(|| path.to_owned()).into_iter().collect()
+}

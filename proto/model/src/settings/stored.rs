@@ -1,0 +1,138 @@
+//! Stored documents as readers and programs get them: with the names that nodes have now, and of those that
+//! do not fit, the latest state that did.
+
+use std::collections::BTreeMap;
+
+use peerage_cluster::roster::Roster;
+use peerage_crdt::{Document, Field, Path, Replica};
+use peerage_types::id::NodeId;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{Fault, Kind, SCHEMA, Section, TYPE, faults, own_faults, renamed, schemas_above};
+
+/// A value for readers: with the names that nodes have now.
+pub fn for_readers(path: &Path, field: &Field, value: &Value, roster: &Roster) -> Value {
+    let name_of = |id: &str| match id.parse::<NodeId>() {
+        // The name of a node that is gone may belong to another one, which would be written then.
+        Ok(id) if roster.resolve(&roster.name_of(&id)).is_ok_and(|member| member.id == id) => {
+            roster.name_of(&id)
+        }
+        _ => id.to_owned(),
+    };
+    let named = renamed(path.as_str(), field.as_str(), value, &name_of);
+    named.unwrap_or_else(|| value.clone())
+}
+
+/// The latest state that fits of a document that does not fit since two sides of a partition wrote it:
+/// its fields, with those in conflict as one of the writers had them. `None` where the document fits, and
+/// an empty document where no such state does.
+pub fn in_force(path: &Path, document: &Document) -> Option<BTreeMap<Field, Value>> {
+    let (section, conflicts) = (Section::of(path.as_str())?, document.conflicts());
+    let wrong = |fields: &BTreeMap<Field, Value>| {
+        faults(path.as_str(), &fields.iter().map(|(name, value)| (name.as_str(), value)).collect())
+    };
+    // Where the sides gave it different types, a field of another type is the other side's, not a newer version's.
+    let has_two_types = conflicts.iter().any(|conflict| conflict.field.as_str() == TYPE);
+    let is_foreign = |fault: &Fault| {
+        has_two_types && fault.may_be_newer() && section.rule(&fault.place).is_some()
+    };
+    let fits = |fields: &BTreeMap<Field, Value>| {
+        wrong(fields).iter().all(|fault| fault.may_be_newer() && !is_foreign(fault))
+    };
+    let shown: BTreeMap<Field, Value> =
+        document.fields().map(|(field, value, _)| (field.clone(), value.clone())).collect();
+    if fits(&shown) {
+        return None;
+    }
+    let sides =
+        conflicts.iter().flat_map(|conflict| conflict.losers.iter().chain([&conflict.winner]));
+    let writers: BTreeMap<_, _> =
+        sides.map(|side| (side.change.stamp(), side.change.dot.writer.node)).collect();
+    let as_by = |node: &NodeId| {
+        let mut fields = shown.clone();
+        for conflict in &conflicts {
+            let own = conflict.losers.iter().find(|side| side.change.dot.writer.node == *node);
+            match own.map(|side| &side.value) {
+                Some(Some(value)) => drop(fields.insert(conflict.field.clone(), value.clone())),
+                Some(None) => drop(fields.remove(&conflict.field)),
+                None => {}
+            }
+        }
+        for foreign in wrong(&fields).into_iter().filter(is_foreign) {
+            fields.remove(foreign.place.as_str());
+        }
+        fields
+    };
+    let fitting =
+        writers.values().rev().map(as_by).find(|fields| !fields.is_empty() && fits(fields));
+    Some(fitting.unwrap_or_default())
+}
+
+/// What is wrong with a stored document by the schema that users have stored above it.
+pub fn by_own_schema(replica: &Replica, path: &Path, document: &Document) -> Vec<Fault> {
+    let holder = |above: &str| replica.document(&above.parse().ok()?)?.value(SCHEMA);
+    let fields = || document.fields().map(|(field, value, _)| (field.as_str(), value)).collect();
+    let schema = schemas_above(path.as_str()).find_map(holder);
+    schema.map(|schema| own_faults(schema, &fields())).unwrap_or_default()
+}
+
+/// What programs on a node get of a document: the fields that are in force, secrets as they are sealed. It is
+/// empty where no state of the document fits.
+pub fn for_programs(path: &Path, document: &Document, roster: &Roster) -> BTreeMap<String, Value> {
+    let stored = || document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
+    let fields = in_force(path, document).unwrap_or_else(|| stored().collect());
+    let named = |(field, value): (Field, Value)| {
+        let value = for_readers(path, &field, &value, roster);
+        (field.to_string(), value)
+    };
+    fields.into_iter().map(named).collect()
+}
+
+/// As [`for_programs`], where the document is meant for this node: `None` where it is turned off, or names
+/// other nodes alone.
+pub fn for_node(
+    path: &Path,
+    document: &Document,
+    roster: &Roster,
+    node: &NodeId,
+) -> Option<BTreeMap<String, Value>> {
+    let fields = for_programs(path, document, roster);
+    is_for(&fields, roster, node).then_some(fields)
+}
+
+/// Whether a document with these fields is turned on, and names this node or no nodes at all.
+pub fn is_for(fields: &BTreeMap<String, Value>, roster: &Roster, node: &NodeId) -> bool {
+    let name = roster.name_of(node);
+    let is_own = |named: &Value| {
+        named.as_str().is_some_and(|named| named == name || named == node.to_string())
+    };
+    let is_off = fields.get("disable").and_then(Value::as_bool).unwrap_or(false);
+    let nodes = fields.get("nodes").and_then(Value::as_array);
+    let is_for_others = nodes.is_some_and(|nodes| !nodes.iter().any(is_own));
+    !is_off && !is_for_others
+}
+
+/// The fields of a document as a type of the rules. Missing fields get the defaults of their section.
+///
+/// # Errors
+/// The fields are not of that type, in words.
+pub fn typed<T: DeserializeOwned>(
+    path: &str,
+    mut fields: BTreeMap<String, Value>,
+) -> Result<T, String> {
+    if let Some(section) = Section::of(path) {
+        let of_type = fields.get(TYPE).and_then(|name| section.of_type(name.as_str()?));
+        for rule in section.rules(of_type) {
+            let default = rule.default.and_then(|default| match rule.kind {
+                Kind::Switch | Kind::Whole(..) => default.parse().ok(),
+                _ => Some(Value::from(default)),
+            });
+            if let Some(default) = default {
+                fields.entry(rule.name.to_owned()).or_insert(default);
+            }
+        }
+    }
+    serde_json::from_value(Value::Object(fields.into_iter().collect()))
+        .map_err(|error| format!("its document does not fit: {error}"))
+}

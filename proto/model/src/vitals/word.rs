@@ -1,0 +1,99 @@
+//! What a node said of itself, with its signature: others pass it on as it is.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use peerage_types::codec::{self, DecodeError};
+use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::identity::{Domain, Keypair, SIGNATURE_LEN};
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use super::Vitals;
+
+/// How long a word may be.
+pub const WORD_BYTES_MAX: usize = 4096;
+
+/// When a node said something, by its own count: of two words the one with the higher is the later.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Moment {
+    /// The node's boot number.
+    pub(super) boot: u64,
+    /// How often it spoke since.
+    pub(super) count: u64,
+}
+
+impl Moment {
+    pub(super) fn next(self) -> Self {
+        Self { count: self.count.saturating_add(1), ..self }
+    }
+}
+
+/// What is signed.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Body {
+    #[serde(rename = "dc")]
+    datacenter: DataCenterId,
+    #[serde(rename = "n")]
+    node: NodeId,
+    #[serde(rename = "m")]
+    moment: Moment,
+    #[serde(rename = "f")]
+    facts: BTreeMap<String, String>,
+}
+
+/// All that one node said of itself at one time.
+#[derive(Debug, Clone)]
+pub(super) struct Word {
+    pub(super) datacenter: DataCenterId,
+    pub(super) node: NodeId,
+    pub(super) moment: Moment,
+    pub(super) vitals: Arc<Vitals>,
+    /// The signature, and what is signed.
+    pub(super) bytes: ByteBuf,
+}
+
+impl Word {
+    /// Signs these facts. Where they are too long together, the longest are left out.
+    pub(super) fn sign(
+        key: &Keypair,
+        datacenter: DataCenterId,
+        moment: Moment,
+        mut facts: BTreeMap<String, String>,
+    ) -> Self {
+        let node = key.node_id();
+        let body = loop {
+            let body = Body { datacenter, node, moment, facts };
+            let encoded = codec::encode(&body);
+            if encoded.len() + SIGNATURE_LEN <= WORD_BYTES_MAX {
+                break encoded;
+            }
+            facts = body.facts;
+            let longest = facts.iter().max_by_key(|(_, value)| value.len());
+            let longest = longest.map(|(name, _)| name.clone()).unwrap_or_default();
+            facts.remove(&longest);
+        };
+        let bytes = [&key.sign(Domain::Vitals, &body)[..], &body].concat();
+        Self::read(ByteBuf::from(bytes)).expect("it was just written")
+    }
+
+    /// Reads a word; its signature is not checked.
+    ///
+    /// # Errors
+    /// [`DecodeError`], for bytes of any content and length.
+    pub(super) fn read(bytes: ByteBuf) -> Result<Self, DecodeError> {
+        let body = bytes.get(SIGNATURE_LEN..).unwrap_or_default();
+        let body: Body = codec::decode(body, WORD_BYTES_MAX - SIGNATURE_LEN)?;
+        let Body { datacenter, node, moment, facts } = body;
+        let facts = facts.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        Ok(Self { datacenter, node, moment, vitals: Arc::new(Vitals::read(facts)), bytes })
+    }
+
+    /// Whether its node signed it.
+    pub(super) fn is_signed(&self) -> bool {
+        let parts = self.bytes.split_first_chunk();
+        parts.is_some_and(|(signature, body)| {
+            self.node.verify(Domain::Vitals, body, signature).is_ok()
+        })
+    }
+}

@@ -1,0 +1,283 @@
+//! A small network of detectors, without sockets.
+
+use std::sync::LazyLock;
+
+use peerage_types::identity::Keypair;
+
+use super::*;
+
+/// How many nodes a network has at most.
+const NODES_MAX: u8 = 32;
+
+/// The keys of the nodes, in the order of their ids.
+static KEYS: LazyLock<Vec<(NodeId, Keypair)>> = LazyLock::new(|| {
+    let keys = (0..NODES_MAX).map(|n| Keypair::from_seed([n; 32]));
+    let mut keys: Vec<_> = keys.map(|key| (key.node_id(), key)).collect();
+    keys.sort_by_key(|(id, _)| *id);
+    keys
+});
+
+pub(super) fn key(node: usize) -> &'static Keypair {
+    &KEYS[node].1
+}
+
+pub(super) fn id(node: usize) -> NodeId {
+    KEYS[node].0
+}
+
+pub(super) struct InFlight {
+    pub(super) from: usize,
+    pub(super) to: usize,
+    pub(super) bytes: Vec<u8>,
+}
+
+/// Detectors and the datagrams between them.
+pub(super) struct Network {
+    pub(super) cores: Vec<Option<Liveness>>,
+    pub(super) frozen: BTreeSet<usize>,
+    pub(super) mono: Duration,
+    pub(super) in_flight: BTreeMap<(Duration, u64), InFlight>,
+    pub(super) seq: u64,
+    pub(super) rng: StdRng,
+    pub(super) delay: Duration,
+    pub(super) loss_percent: u32,
+    /// The nodes that are cut off from the others.
+    pub(super) cut: Option<Vec<usize>>,
+    /// Whether hosts of killed nodes refuse what is sent to them.
+    pub(super) refusing: bool,
+    /// Pairs of nodes: what the first sends does not reach the second.
+    pub(super) broken: Vec<(usize, usize)>,
+    pub(super) events: Vec<(Duration, usize, LivenessEvent)>,
+    /// How often a node was called down.
+    pub(super) downs: usize,
+    pub(super) sent: usize,
+    pub(super) kept_max: usize,
+    /// The node that gets beats and probes, and no other datagrams.
+    pub(super) deaf_to_news: Option<usize>,
+    /// Who sent something to whom.
+    pub(super) pairs: BTreeSet<(usize, usize)>,
+    /// Which node found that which other node's replica differs.
+    pub(super) differing: BTreeSet<(usize, NodeId)>,
+}
+
+impl Network {
+    pub(super) fn new(seed: u64, nodes: usize) -> Self {
+        Self::keeping(seed, nodes, KEPT_MAX)
+    }
+
+    pub(super) fn keeping(seed: u64, nodes: usize, kept_max: usize) -> Self {
+        let mut net = Self {
+            cores: (0..nodes).map(|_| None).collect(),
+            frozen: BTreeSet::new(),
+            mono: SECOND,
+            in_flight: BTreeMap::new(),
+            seq: 0,
+            rng: StdRng::seed_from_u64(seed),
+            delay: Duration::ZERO,
+            loss_percent: 0,
+            cut: None,
+            refusing: false,
+            broken: Vec::new(),
+            events: Vec::new(),
+            downs: 0,
+            sent: 0,
+            kept_max,
+            deaf_to_news: None,
+            pairs: BTreeSet::new(),
+            differing: BTreeSet::new(),
+        };
+        for node in 0..nodes {
+            net.start(node, 1);
+        }
+        net
+    }
+
+    /// A network in which all nodes have met all others.
+    pub(super) fn settled(seed: u64, nodes: usize) -> Self {
+        let mut net = Self::new(seed, nodes);
+        net.run(3 * SECOND);
+        net.assert_all(State::Alive);
+        net.downs = 0;
+        net
+    }
+
+    pub(super) fn now(&self) -> Now {
+        Now { mono: self.mono, wall_ms: self.mono.as_millis() as u64 }
+    }
+
+    pub(super) fn core(&mut self, node: usize) -> &mut Liveness {
+        self.cores[node].as_mut().expect("it runs")
+    }
+
+    pub(super) fn start(&mut self, node: usize, boot: u64) {
+        let rng = StdRng::seed_from_u64(self.rng.random());
+        self.cores[node] = Some(Liveness::new(id(node), boot, self.kept_max, rng));
+        let members: Ring = (0..self.cores.len()).map(id).collect();
+        let now = self.now();
+        let outputs = self.core(node).members(now, members);
+        self.take(node, outputs);
+    }
+
+    /// A datagram in which one node brings another a claim as news.
+    pub(super) fn gossip(&mut self, from: usize, to: usize, claim: Claim) -> Vec<u8> {
+        let (src, dst) = (self.core(from).life, self.core(to).life);
+        Datagram { src, incarnation: 0, dst, message: Message::Gossip, claims: vec![claim] }
+            .encode()
+    }
+
+    pub(super) fn kill(&mut self, node: usize) {
+        self.cores[node] = None;
+    }
+
+    /// The node `at` gets evidence that the node `about` died.
+    pub(super) fn evidence(&mut self, at: usize, about: usize, evidence: Evidence) {
+        let now = self.now();
+        if let Some(core) = self.cores[at].as_mut() {
+            let outputs = core.evidence(now, id(about), evidence);
+            self.take(at, outputs);
+        }
+    }
+
+    pub(super) fn freeze(&mut self, node: usize) {
+        self.frozen.insert(node);
+    }
+
+    pub(super) fn thaw(&mut self, node: usize) {
+        self.frozen.remove(&node);
+    }
+
+    pub(super) fn take(&mut self, from: usize, outputs: Outputs) {
+        for event in outputs.notify {
+            if event.to == State::Down && event.from != State::Down {
+                self.downs += 1;
+            }
+            self.events.push((self.mono, from, event));
+        }
+        self.differing.extend(outputs.differs.map(|other| (from, other)));
+        for (to, bytes) in outputs.send.into_iter().chain(outputs.beat) {
+            assert!(bytes.len() <= DATAGRAM_MAX);
+            self.sent += 1;
+            let to = (0..self.cores.len()).find(|node| id(*node) == to).expect("a member");
+            self.pairs.insert((from, to));
+            let is_probe = |it: Datagram| matches!(it.message, Message::Ping(_) | Message::Ack(_));
+            let is_news = bytes[0] != codec::BEAT && !Datagram::parse(&bytes).is_ok_and(is_probe);
+            if !(self.deaf_to_news == Some(to) && is_news) {
+                self.transmit(from, to, bytes);
+            }
+        }
+    }
+
+    /// Sends a packet. One without bytes confirms a beat.
+    pub(super) fn transmit(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
+        let side = |node| self.cut.as_ref().is_some_and(|cut| cut.contains(&node));
+        let lost = self.rng.random_range(0..100) < self.loss_percent
+            || side(from) != side(to)
+            || self.broken.contains(&(from, to));
+        if !lost {
+            let latency = self.delay + MS * self.rng.random_range(1..4u32);
+            self.seq += 1;
+            self.in_flight.insert((self.mono + latency, self.seq), InFlight { from, to, bytes });
+        }
+    }
+
+    pub(super) fn next_in_flight(&mut self) -> Option<InFlight> {
+        let ((at, _), datagram) = self.in_flight.pop_first()?;
+        self.mono = self.mono.max(at);
+        Some(datagram)
+    }
+
+    /// Does what is due next, if it is due by `end`.
+    pub(super) fn step(&mut self, end: Duration) -> bool {
+        let frozen = |node: &usize| self.frozen.contains(node);
+        let datagram = self
+            .in_flight
+            .iter()
+            .find(|(_, datagram)| !frozen(&datagram.to))
+            .map(|(key, _)| (key.0.max(self.mono), *key));
+        let alarm = (0..self.cores.len())
+            .filter(|node| !frozen(node))
+            .filter_map(|node| Some((self.cores[node].as_ref()?.next_deadline()?, node)))
+            .min();
+        let alarm_first = match (&datagram, &alarm) {
+            (Some((at, _)), Some((due, _))) => due < at,
+            (None, Some(_)) => true,
+            _ => false,
+        };
+        if alarm_first {
+            let (due, node) = alarm.expect("it is first");
+            if due > end {
+                return false;
+            }
+            self.mono = self.mono.max(due);
+            let now = self.now();
+            let outputs = self.core(node).expired(now);
+            self.take(node, outputs);
+            return true;
+        }
+        let Some((at, key)) = datagram.filter(|(at, _)| *at <= end) else { return false };
+        self.mono = at;
+        let datagram = self.in_flight.remove(&key).expect("it was found");
+        let now = self.now();
+        if self.refusing && self.cores[datagram.to].is_none() {
+            self.evidence(datagram.from, datagram.to, Evidence::Refused);
+        }
+        let (InFlight { from, to, bytes }, rtt) = (datagram, 2 * self.delay + 4 * MS);
+        let Some(core) = self.cores[to].as_mut() else { return true };
+        core.overlay.measured(id(from), rtt);
+        let outputs = match bytes.is_empty() {
+            true => Ok(core.confirmed(now, id(from), rtt)),
+            false => core.heard(now, id(from), &bytes),
+        };
+        if bytes.first() == Some(&codec::BEAT) {
+            self.transmit(to, from, Vec::new());
+        }
+        outputs.into_iter().for_each(|outputs| self.take(to, outputs));
+        true
+    }
+
+    pub(super) fn run(&mut self, time: Duration) {
+        let end = self.mono + time;
+        while self.step(end) {}
+        self.mono = end;
+    }
+
+    /// Runs until `holds`, for `bound` at most, and says how long it took.
+    pub(super) fn until(
+        &mut self,
+        bound: Duration,
+        holds: impl Fn(&Self) -> bool,
+    ) -> Option<Duration> {
+        let start = self.mono;
+        while self.mono < start + bound {
+            if holds(self) {
+                return Some(self.mono - start);
+            }
+            self.run(10 * MS);
+        }
+        None
+    }
+
+    pub(super) fn standing(&self, of: usize, about: usize) -> Standing {
+        let core = self.cores[of].as_ref().expect("it runs");
+        core.standings().find(|(node, _)| *node == id(about)).expect("a member").1
+    }
+
+    pub(super) fn survivors_say(&self, about: usize, state: State) -> bool {
+        (0..self.cores.len())
+            .filter(|node| *node != about && self.cores[*node].is_some())
+            .all(|node| self.standing(node, about).state == state)
+    }
+
+    pub(super) fn all(&self, state: State) -> bool {
+        self.cores.iter().flatten().all(|core| core.standings().all(|(_, s)| s.state == state))
+    }
+
+    #[track_caller]
+    pub(super) fn assert_all(&self, state: State) {
+        for (node, core) in self.cores.iter().enumerate() {
+            for (other, standing) in core.iter().flat_map(Liveness::standings) {
+                assert_eq!(standing.state, state, "{node} on {other:?}: {}", standing.why);
+            }
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The members in the order of their ids. After the last member comes the first.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use peerage_types::id::NodeId;
+
+/// The place of a member on a [`Ring`], from 0. It changes when the roster changes.
+pub type Seat = usize;
+
+/// A direction on a ring.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Side {
+    /// Towards higher ids.
+    After,
+    /// Towards lower ids.
+    Before,
+}
+
+/// The ids of the members, sorted. Clones share them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ring {
+    ids: Arc<[NodeId]>,
+    /// The range of all ids is cut into as many equal parts as there are members. This is the first
+    /// seat of each part, and the end of the last part.
+    parts: Arc<[u32]>,
+}
+
+impl FromIterator<NodeId> for Ring {
+    fn from_iter<I: IntoIterator<Item = NodeId>>(members: I) -> Self {
+        let ids: Arc<[NodeId]> = BTreeSet::from_iter(members).into_iter().collect();
+        let first_of = |part| ids.partition_point(|id| part_of(id, ids.len()) < part) as u32;
+        Self { parts: (0..=ids.len().max(1)).map(first_of).collect(), ids }
+    }
+}
+
+impl Ring {
+    /// The ids, by seat.
+    pub fn ids(&self) -> &[NodeId] {
+        &self.ids
+    }
+
+    /// The seat of a member. Ids are keys and spread evenly, so this takes constant time.
+    pub fn seat(&self, node: &NodeId) -> Option<Seat> {
+        let part = part_of(node, self.ids.len());
+        let (first, end) = (self.parts[part] as usize, self.parts[part + 1] as usize);
+        self.ids[first..end].binary_search(node).ok().map(|offset| first + offset)
+    }
+
+    /// This ring with `node` on it, and the seat of that node.
+    pub fn with(self, node: NodeId) -> (Self, Seat) {
+        match self.seat(&node) {
+            Some(seat) => (self, seat),
+            None => self.ids.iter().copied().chain([node]).collect::<Self>().with(node),
+        }
+    }
+
+    /// All seats except `from`, on one side of it, the nearest first.
+    pub fn around(&self, from: Seat, side: Side) -> impl Iterator<Item = Seat> + use<> {
+        let len = self.ids.len();
+        (1..len).map(move |steps| match side {
+            Side::After => (from + steps) % len,
+            Side::Before => (from + len - steps) % len,
+        })
+    }
+
+    /// How many steps lead from one seat to another on this side.
+    pub fn steps(&self, from: Seat, to: Seat, side: Side) -> usize {
+        let (from, to) = if side == Side::After { (from, to) } else { (to, from) };
+        if to >= from { to - from } else { to + self.ids.len() - from }
+    }
+}
+
+/// The first 64 bits of an id.
+pub(crate) fn leading_bits(node: &NodeId) -> u64 {
+    let (start, _) = node.as_bytes().split_first_chunk().expect("an id has 32 bytes");
+    u64::from_be_bytes(*start)
+}
+
+/// Mixes the bits of a number, so that similar numbers give unrelated ones (Steele, Lea, Flood:
+/// "Fast Splittable Pseudorandom Number Generators", 2014). It is no cryptographic hash.
+pub(crate) fn mixed(number: u64) -> u64 {
+    let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    number ^ (number >> 31)
+}
+
+fn part_of(node: &NodeId, parts: usize) -> usize {
+    ((u128::from(leading_bits(node)) * parts as u128) >> 64) as usize
+}

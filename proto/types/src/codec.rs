@@ -1,0 +1,238 @@
+//! The binary form of all data that is signed, stored and sent: MessagePack maps with named fields.
+//!
+//! Named fields let different versions live together: a reader skips names that it does not know,
+//! and fills missing fields by `#[serde(default)]`. Data that must keep even unknown fields (a
+//! change that an older node passes on to a newer one) is kept as the bytes that were received.
+//! Where a newer version says something that has no place here at all, such as a new kind of
+//! message, the reader learns that ([`DecodeError::Unknown`]) and can tell it from damage.
+//!
+//! This module bounds the depth of decoding; the caller, which read the bytes, bounds their length.
+//! A collection is never allocated larger than the bytes that are there to fill it.
+
+#[cfg(any(test, feature = "test-util"))]
+pub mod golden;
+
+use std::io;
+
+use serde::{Deserialize, Serialize};
+
+/// How deep maps and arrays may nest in decoded data. A JSON value in a document may nest
+/// [`JSON_DEPTH_MAX`] levels; the rest is for the structures around it.
+const DEPTH_MAX: usize = JSON_DEPTH_MAX + 16;
+
+/// How deep a JSON value in a document may nest.
+pub const JSON_DEPTH_MAX: usize = 32;
+
+/// How much of the name of an unknown variant is told, in characters.
+const UNKNOWN_CHARS_MAX: usize = 40;
+
+/// Most values fit into so many bytes, also the body of a change, so that their buffer need not grow.
+const USUAL_BYTES: usize = 512;
+
+/// Why bytes cannot be decoded. The cause is the sender, or the disk.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    /// There are more bytes than the bound allows.
+    #[error("{found} bytes, more than the {bound} that are allowed")]
+    TooLong {
+        /// How many bytes there are.
+        found: usize,
+        /// How many bytes are allowed.
+        bound: usize,
+    },
+    /// Bytes are left over after the value.
+    #[error("bytes are left over after the value")]
+    LeftOver,
+    /// The value, or a part of it, is of a kind that this version does not know: whoever encoded it
+    /// is newer. This is no mistake of the sender.
+    #[error("it speaks of {0:?}, which only a newer version knows: upgrade this node")]
+    Unknown(String),
+    /// The bytes are not the form of such a value.
+    #[error("not well-formed: {0}")]
+    Malformed(String),
+}
+
+/// Encodes a value. It cannot fail for the types of this crate: each has a binary form.
+pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(USUAL_BYTES);
+    append(&mut bytes, value);
+    bytes
+}
+
+/// As [`encode`], behind what is there already.
+pub fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
+    rmp_serde::encode::write_named(bytes, value)
+        .expect("the types of this crate all have a binary form");
+}
+
+/// Whether the binary form of a value fits into this room, which is overwritten.
+pub fn fits<T: Serialize>(value: &T, mut room: &mut [u8]) -> bool {
+    rmp_serde::encode::write_named(&mut room, value).is_ok()
+}
+
+/// Whether these bytes are what [`encode`] makes of a value. It allocates nothing.
+pub fn is_form_of<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
+    /// The bytes that are still to be written.
+    struct Expected<'b>(&'b [u8]);
+
+    impl io::Write for Expected<'_> {
+        fn write(&mut self, next: &[u8]) -> io::Result<usize> {
+            self.0 = self.0.strip_prefix(next).ok_or(io::ErrorKind::InvalidData)?;
+            Ok(next.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    let mut expected = Expected(bytes);
+    rmp_serde::encode::write_named(&mut expected, value).is_ok() && expected.0.is_empty()
+}
+
+/// Decodes a value that takes up all of `bytes`, of which there are at most `bound`.
+///
+/// # Errors
+/// [`DecodeError`], for bytes of any content and length; never a panic.
+pub fn decode<'b, T: Deserialize<'b>>(bytes: &'b [u8], bound: usize) -> Result<T, DecodeError> {
+    if bytes.len() > bound {
+        return Err(DecodeError::TooLong { found: bytes.len(), bound });
+    }
+    let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
+    deserializer.set_max_depth(DEPTH_MAX);
+    let value = T::deserialize(&mut deserializer).map_err(|error| unreadable(&error))?;
+    // This reader copies nothing, and does not tell where it stands. At the end it finds no next marker.
+    match bool::deserialize(&mut deserializer) {
+        Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
+        _ => Err(DecodeError::LeftOver),
+    }
+}
+
+/// serde names an unknown variant in words only. A test holds these words.
+fn unreadable(error: &rmp_serde::decode::Error) -> DecodeError {
+    let words = error.to_string();
+    match words.strip_prefix("unknown variant `").and_then(|rest| rest.rsplit_once("`, expected "))
+    {
+        Some((variant, _)) => {
+            DecodeError::Unknown(variant.chars().take(UNKNOWN_CHARS_MAX).collect())
+        }
+        None => DecodeError::Malformed(words),
+    }
+}
+
+/// How many bytes a value takes as JSON.
+pub fn json_bytes(value: &serde_json::Value) -> usize {
+    match value.as_str() {
+        Some(text) if !needs_escapes(text) => text.len() + 2,
+        _ => serde_json::to_vec(value).expect("a value has a form in JSON").len(),
+    }
+}
+
+/// Whether JSON escapes any byte of a text. It looks at eight bytes at once, which the compiler does not do in a
+/// program that is built to be small.
+fn needs_escapes(text: &str) -> bool {
+    let each = |byte: u8| u64::from_ne_bytes([byte; 8]);
+    // The subtraction sets the top bit of a byte that is below the bound.
+    let below = |word: u64, bound: u8| word.wrapping_sub(each(bound)) & !word & each(0x80);
+    let (words, rest) = text.as_bytes().as_chunks();
+    let words = words.iter().map(|word| u64::from_ne_bytes(*word));
+    words.chain(rest.iter().map(|byte| each(*byte))).any(|word| {
+        below(word, b' ') | below(word ^ each(b'"'), 1) | below(word ^ each(b'\\'), 1) != 0
+    })
+}
+
+/// How deep a JSON value nests; a scalar is 0.
+pub fn json_depth(value: &serde_json::Value) -> usize {
+    match value {
+        serde_json::Value::Array(items) => 1 + items.iter().map(json_depth).max().unwrap_or(0),
+        serde_json::Value::Object(map) => 1 + map.values().map(json_depth).max().unwrap_or(0),
+        _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn what_is_too_long_is_refused_before_it_is_read() {
+        let error = decode::<Value>(&[0xc0; 9], 8).unwrap_err();
+        assert_eq!(error, DecodeError::TooLong { found: 9, bound: 8 });
+    }
+
+    #[test]
+    fn any_byte_behind_the_value_is_refused() {
+        for byte in 0..=u8::MAX {
+            assert_eq!(decode::<u8>(&[1, byte], 8), Err(DecodeError::LeftOver), "{byte}");
+        }
+    }
+
+    #[test]
+    fn nesting_is_bounded() {
+        let deep = [0x91; 100_000];
+        assert!(decode::<Value>(&deep, deep.len()).is_err());
+    }
+
+    #[test]
+    fn a_length_that_is_not_there_allocates_nothing() {
+        // An array and a string that claim 4 GiB of content.
+        assert!(decode::<Vec<u64>>(&[0xdd, 0xff, 0xff, 0xff, 0xff], 16).is_err());
+        assert!(decode::<String>(&[0xdb, 0xff, 0xff, 0xff, 0xff], 16).is_err());
+    }
+
+    #[test]
+    fn a_variant_that_only_a_newer_version_knows_is_told_apart_from_damage() {
+        #[derive(Debug, Serialize, serde::Deserialize)]
+        enum Newer {
+            Bare,
+            Wrapping(u8),
+            Named { inner: Box<Newer> },
+            Known(Box<Newer>),
+        }
+        #[derive(Debug, PartialEq, serde::Deserialize)]
+        enum Older {
+            Known(Box<Older>),
+            Other,
+        }
+        let unknown = |newer: Newer| decode::<Older>(&encode(&newer), 1024).unwrap_err();
+        let named = Newer::Named { inner: Box::new(Newer::Bare) };
+        for (newer, name) in [
+            (Newer::Bare, "Bare"),
+            (Newer::Wrapping(1), "Wrapping"),
+            (named, "Named"),
+            (Newer::Known(Box::new(Newer::Wrapping(1))), "Wrapping"),
+        ] {
+            assert_eq!(unknown(newer), DecodeError::Unknown(name.into()));
+        }
+        let long = encode(&"`, expected ".repeat(99));
+        let error = decode::<Older>(&long, long.len()).unwrap_err();
+        assert!(matches!(error, DecodeError::Unknown(name) if name.len() == UNKNOWN_CHARS_MAX));
+        assert!(matches!(decode::<Older>(&[0xc1], 1024), Err(DecodeError::Malformed(_))));
+    }
+
+    proptest! {
+        #[test]
+        fn sizes_and_forms_are_told_without_making_them(text in "[a-zé]{0,9}[\\x00-\\x7f]{0,3}[a-zé]{0,9}") {
+            let value = Value::from(text);
+            prop_assert_eq!(json_bytes(&value), value.to_string().len());
+            let bytes = encode(&value);
+            prop_assert!(is_form_of(&value, &bytes) && !is_form_of(&value, &bytes[1..]));
+            prop_assert!(!is_form_of(&value, &[&bytes[..], &[0]].concat()));
+        }
+
+        #[test]
+        fn arbitrary_bytes_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..4096)) {
+            let _ = decode::<Value>(&bytes, 4096);
+        }
+    }
+
+    #[test]
+    fn json_goes_there_and_back() {
+        let value = json!({"a": [1, -1, 1.5, null, true], "b": {"c": "d"}, "big": u64::MAX});
+        assert_eq!(decode::<Value>(&encode(&value), 1024).unwrap(), value);
+        assert_eq!(json_depth(&value), 2);
+    }
+}

@@ -1,0 +1,62 @@
+//! Golden files: samples of what nodes say to each other, as the first version encoded them.
+//!
+//! A sample stays as it is for as long as a node of that version may be a member. A field that a
+//! later version adds is left out where it has its default, so the samples before it do not change;
+//! it gets a sample of its own.
+
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Write};
+
+use data_encoding::HEXLOWER;
+
+/// How many bytes one line of a file shows.
+const LINE_BYTES: usize = 48;
+
+/// Checks that bytes read as a value.
+type Reads = dyn Fn(&[u8]);
+
+/// A value under a name, with its binary form.
+pub struct Sample {
+    name: &'static str,
+    bytes: Vec<u8>,
+    reads: Box<Reads>,
+}
+
+impl Sample {
+    /// Creates a sample from a value and its codec.
+    pub fn of<T: Debug + PartialEq + 'static, E: Debug + 'static>(
+        name: &'static str,
+        value: T,
+        encode: fn(&T) -> Vec<u8>,
+        decode: fn(&[u8]) -> Result<T, E>,
+    ) -> Self {
+        let bytes = encode(&value);
+        let reads = Box::new(move |bytes: &[u8]| assert_eq!(decode(bytes).unwrap(), value));
+        Self { name, bytes, reads }
+    }
+}
+
+/// Checks that a file holds these samples, that each reads as its value, and that the value is still
+/// encoded so. A failure shows the file as it would be now.
+#[track_caller]
+pub fn holds(file: &str, samples: &[Sample]) {
+    let mut golden: BTreeMap<&str, String> = BTreeMap::new();
+    let mut name = "";
+    for line in file.lines() {
+        match line.strip_prefix("  ") {
+            Some(hex) => golden.entry(name).or_default().push_str(hex),
+            None => name = line,
+        }
+    }
+    let (mut now, mut is_same) = (String::new(), golden.len() == samples.len());
+    for Sample { name, bytes, reads } in samples {
+        let kept = golden.get(name).map(|hex| HEXLOWER.decode(hex.as_bytes()).unwrap());
+        is_same &= kept.as_ref() == Some(bytes);
+        kept.iter().for_each(|kept| reads(kept));
+        writeln!(now, "{name}").unwrap();
+        bytes
+            .chunks(LINE_BYTES)
+            .for_each(|line| writeln!(now, "  {}", HEXLOWER.encode(line)).unwrap());
+    }
+    assert!(is_same, "the file would be now:\n{now}");
+}

@@ -1,0 +1,175 @@
+//! The keys of nodes for which epoch keys are wrapped: HPKE in base mode (RFC 9180) with X25519,
+//! HKDF-SHA256 and ChaCha20-Poly1305.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+use std::sync::{Mutex, PoisonError};
+
+use data_encoding::BASE64URL_NOPAD;
+use hpke::kem::X25519HkdfSha256;
+use hpke::{Deserializable, Kem, OpModeR, OpModeS, Serializable};
+use rand::CryptoRng;
+use sha2::{Digest, Sha256};
+use zeroize::Zeroizing;
+
+use super::sealed::{EpochId, EpochKey};
+use crate::id::{DataCenterId, NodeId};
+use crate::identity::Keypair;
+
+type Kdf = hpke::kdf::HkdfSha256;
+type Cipher = hpke::aead::ChaCha20Poly1305;
+
+/// The length of an encapsulated key, in bytes.
+const CAPSULE_LEN: usize = 32;
+
+/// The public half of a [`SealingKey`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SealingId([u8; 32]);
+
+impl fmt::Display for SealingId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&BASE64URL_NOPAD.encode(&self.0))
+    }
+}
+
+impl FromStr for SealingId {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).map_err(drop)?;
+        bytes.try_into().map(Self).map_err(drop)
+    }
+}
+
+/// The key with which a node opens what was wrapped for it. It is derived from the seed of the node's own
+/// key, one way, and is none that signs.
+pub struct SealingKey {
+    private: <X25519HkdfSha256 as Kem>::PrivateKey,
+    public: SealingId,
+}
+
+impl SealingKey {
+    /// The sealing key of the node with this key.
+    pub fn of(key: &Keypair) -> Self {
+        let seed = Zeroizing::new(key.seed());
+        let hash = Sha256::new().chain_update(b"peerage sealing 1").chain_update(*seed).finalize();
+        let (private, public) = X25519HkdfSha256::derive_keypair(&hash);
+        Self { private, public: SealingId(public.to_bytes().into()) }
+    }
+
+    /// Its public half.
+    pub fn public(&self) -> SealingId {
+        self.public
+    }
+
+    /// Opens the key of an epoch that was wrapped for this node; none where it is of another epoch, or was
+    /// wrapped for another node.
+    #[doc(hidden)]
+    pub fn unwrap(
+        &self,
+        datacenter: DataCenterId,
+        me: &NodeId,
+        epoch: &EpochId,
+        wrap: &str,
+    ) -> Option<EpochKey> {
+        let bytes = BASE64URL_NOPAD.decode(wrap.as_bytes()).ok()?;
+        let (capsule, sealed) = bytes.split_first_chunk::<CAPSULE_LEN>()?;
+        let capsule = <X25519HkdfSha256 as Kem>::EncappedKey::from_bytes(capsule).ok()?;
+        let opened = hpke::single_shot_open::<Cipher, Kdf, X25519HkdfSha256>(
+            &OpModeR::Base,
+            &self.private,
+            &capsule,
+            &info(datacenter, me, epoch),
+            sealed,
+            &[],
+        );
+        let key =
+            EpochKey(Zeroizing::new(Zeroizing::new(opened.ok()?).as_slice().try_into().ok()?));
+        (key.id() == *epoch).then_some(key)
+    }
+}
+
+impl fmt::Debug for SealingKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SealingKey({})", self.public)
+    }
+}
+
+impl EpochKey {
+    /// Wraps the key for a node; none where what the node published is no key.
+    #[doc(hidden)]
+    pub fn wrap(
+        &self,
+        datacenter: DataCenterId,
+        node: &NodeId,
+        to: &SealingId,
+        rng: &mut impl CryptoRng,
+    ) -> Option<String> {
+        let to = <X25519HkdfSha256 as Kem>::PublicKey::from_bytes(&to.0).ok()?;
+        let (capsule, sealed) = hpke::single_shot_seal_with_rng::<Cipher, Kdf, X25519HkdfSha256>(
+            &OpModeS::Base,
+            &to,
+            &info(datacenter, node, &self.id()),
+            &*self.0,
+            &[],
+            rng,
+        )
+        .ok()?;
+        Some(BASE64URL_NOPAD.encode(&[&capsule.to_bytes()[..], &sealed].concat()))
+    }
+}
+
+/// What a wrapped key is bound to.
+fn info(datacenter: DataCenterId, node: &NodeId, epoch: &EpochId) -> Vec<u8> {
+    [b"peerage wrap 1", &datacenter.0[..], &node.0, epoch.to_string().as_bytes()].concat()
+}
+
+/// A node's sealing key, and the epoch keys that it has opened.
+#[derive(Debug)]
+pub struct Keyring {
+    own: SealingKey,
+    opened: Mutex<BTreeMap<EpochId, EpochKey>>,
+    /// The wrapped keys that are known to open.
+    sound: Mutex<BTreeMap<EpochId, String>>,
+}
+
+impl Keyring {
+    /// The keyring of the node with this key.
+    pub fn of(key: &Keypair) -> Self {
+        Self { own: SealingKey::of(key), opened: Mutex::default(), sound: Mutex::default() }
+    }
+
+    /// The node's own sealing key.
+    pub fn own(&self) -> &SealingKey {
+        &self.own
+    }
+
+    /// Whether a wrapped key opens, as far as `opens` tells. That is asked once for each.
+    #[doc(hidden)]
+    pub fn is_sound(&self, epoch: &EpochId, wrap: &str, opens: impl FnOnce() -> bool) -> bool {
+        let sound = || self.sound.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_known = sound().get(epoch).is_some_and(|known| known == wrap);
+        if !is_known && opens() {
+            sound().insert(*epoch, wrap.to_owned());
+            return true;
+        }
+        is_known
+    }
+
+    /// The key of an epoch: the one that was opened before, or the one that `open` finds.
+    #[doc(hidden)]
+    pub fn key(
+        &self,
+        epoch: &EpochId,
+        open: impl FnOnce() -> Option<EpochKey>,
+    ) -> Option<EpochKey> {
+        let opened = || self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = opened().get(epoch).cloned();
+        known.or_else(|| {
+            let key = open()?;
+            opened().insert(*epoch, key.clone());
+            Some(key)
+        })
+    }
+}

@@ -1,0 +1,134 @@
+//! A sealed value: XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha-03) under the key of an epoch. Its nonces
+//! are long enough to be drawn at random for any number of values.
+
+use std::fmt;
+use std::str::FromStr;
+
+use chacha20poly1305::aead::{Aead, Payload};
+use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
+use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
+use rand::CryptoRng;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use zeroize::Zeroizing;
+
+use crate::id::DataCenterId;
+
+/// The name in the object that stands for a sealed value.
+pub const MARK: &str = "$sealed";
+
+/// The length of a nonce, in bytes.
+const NONCE_LEN: usize = 24;
+
+/// Values are made longer up to the next multiple of this many bytes: the length tells about a password.
+const STEP: usize = 32;
+
+/// Names an epoch, and its key: the beginning of the key's SHA-256.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EpochId([u8; 16]);
+
+impl fmt::Display for EpochId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&HEXLOWER.encode(&self.0))
+    }
+}
+
+impl FromStr for EpochId {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let bytes = HEXLOWER.decode(text.as_bytes()).map_err(drop)?;
+        bytes.try_into().map(Self).map_err(drop)
+    }
+}
+
+/// Where a value stands. It opens nowhere else.
+#[derive(Debug, Clone, Copy)]
+pub struct Place<'p> {
+    /// The Data Center.
+    pub datacenter: DataCenterId,
+    /// The document.
+    pub path: &'p str,
+    /// The field.
+    pub field: &'p str,
+}
+
+impl Place<'_> {
+    /// What is authenticated with a value. A zero byte stands in no path and in no name.
+    fn bytes(&self, epoch: &EpochId) -> Vec<u8> {
+        let (path, field) = (self.path.as_bytes(), self.field.as_bytes());
+        [b"peerage secret 1", &self.datacenter.0[..], &epoch.0, path, &[0], field].concat()
+    }
+}
+
+/// The key of an epoch. It is wiped from memory when it is dropped.
+#[derive(Clone)]
+pub struct EpochKey(pub(super) Zeroizing<[u8; 32]>);
+
+impl EpochKey {
+    /// A new key.
+    #[doc(hidden)]
+    pub fn random(rng: &mut impl CryptoRng) -> Self {
+        let mut key = Zeroizing::new([0; 32]);
+        rng.fill_bytes(&mut *key);
+        Self(key)
+    }
+
+    /// The epoch of this key.
+    pub fn id(&self) -> EpochId {
+        let hash = Sha256::new().chain_update(b"peerage epoch 1").chain_update(*self.0).finalize();
+        EpochId(*hash.first_chunk().expect("a SHA-256 has 32 bytes"))
+    }
+
+    /// Seals a value for its place.
+    pub fn seal(&self, place: Place, value: &Value, rng: &mut impl CryptoRng) -> Value {
+        let mut text = Zeroizing::new(value.to_string().into_bytes());
+        // Spaces behind JSON mean nothing.
+        let length = text.len().next_multiple_of(STEP);
+        text.resize(length, b' ');
+        let mut nonce = [0; NONCE_LEN];
+        rng.fill_bytes(&mut nonce);
+        let epoch = self.id();
+        let payload = Payload { msg: &text, aad: &place.bytes(&epoch) };
+        let sealed = self.cipher().encrypt(&XNonce::from(nonce), payload);
+        let sealed = sealed.expect("a value is far shorter than what one nonce may seal");
+        let bytes = BASE64URL_NOPAD.encode(&[&nonce[..], &sealed].concat());
+        json!({ MARK: format!("{epoch}.{bytes}") })
+    }
+
+    /// Opens a value that was sealed with this key for this place.
+    pub fn open(&self, place: Place, value: &Value) -> Option<Value> {
+        let (epoch, bytes) = parts(value)?;
+        let bytes = BASE64URL_NOPAD.decode(bytes.as_bytes()).ok()?;
+        let (nonce, sealed) = bytes.split_first_chunk::<NONCE_LEN>()?;
+        let payload = Payload { msg: sealed, aad: &place.bytes(&epoch) };
+        let text = Zeroizing::new(self.cipher().decrypt(&XNonce::from(*nonce), payload).ok()?);
+        serde_json::from_slice(&text).ok()
+    }
+
+    fn cipher(&self) -> XChaCha20Poly1305 {
+        XChaCha20Poly1305::new(&(*self.0).into())
+    }
+}
+
+impl fmt::Debug for EpochKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "EpochKey({})", self.id())
+    }
+}
+
+/// Whether a value is sealed.
+pub fn is_sealed(value: &Value) -> bool {
+    parts(value).is_some()
+}
+
+/// The epoch in which a value was sealed; none where it is not sealed.
+pub fn epoch_of(value: &Value) -> Option<EpochId> {
+    Some(parts(value)?.0)
+}
+
+fn parts(value: &Value) -> Option<(EpochId, &str)> {
+    let object = value.as_object().filter(|object| object.len() == 1)?;
+    let (epoch, bytes) = object.get(MARK)?.as_str()?.split_once('.')?;
+    Some((epoch.parse().ok()?, bytes))
+}
