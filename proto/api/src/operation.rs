@@ -8,7 +8,6 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::table::InTable;
 use super::{BODY_BYTES_MAX, LOOKING_MAX, WRITING_MAX};
 
 /// The HTTP method of an operation.
@@ -45,6 +44,9 @@ impl Method {
         matches!(self, Self::Post | Self::Patch)
     }
 }
+
+/// Marks a type that has its line in the table. Only the table implements it.
+pub trait InTable {}
 
 /// One operation that an agent can be asked for. It has its line in
 /// [`operations!`](super::operations).

@@ -8,7 +8,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::trial::Tried;
 use super::{
     Item, Large, Listed, Method, Operation, Since, Span, WAIT_DEFAULT, WRITING_MAX, Wait,
     WaitOutcome, Whole, flag,
@@ -135,6 +134,21 @@ pub struct StampedDocument {
     /// Where secrets were asked for: of those that do not open here, why.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unopened: BTreeMap<String, String>,
+}
+
+/// A change that holds for a while. Then each node shows again what was there before, by its own clock.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Tried {
+    /// Until when it holds, as RFC 3339.
+    pub until: String,
+    /// The fields that it decides.
+    pub fields: Vec<String>,
+    /// What these fields hold after that. Those that are not named here are not there then.
+    pub before: Fields,
+    /// The name of the node where it was written.
+    pub writer: String,
+    /// Who asked for it there.
+    pub actor: String,
 }
 
 /// Sets fields of a document and takes others away, in one change.

@@ -4,6 +4,8 @@
 //! table. A type that is not in it cannot be an [`Operation`](super::Operation), so that no
 //! operation can be left out.
 
+use super::operation::InTable;
+
 /// Calls a macro with the types of all operations, in the order in which they are shown to people.
 ///
 /// `operations!(each)` becomes `each! { Type, Type, ... }`. Tokens after the name are passed on
@@ -132,9 +134,6 @@ macro_rules! operations {
         }
     };
 }
-
-/// Marks a type that has its line in the table. Only the table implements it.
-pub trait InTable {}
 
 macro_rules! are_in_table {
     ($($operation:ty),*) => { $(impl InTable for $operation {})* };

@@ -6,7 +6,8 @@ use peerage_model::access::{Area, Resource, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::settings::{Fields, WriteOutcome, waiting};
+pub use super::settings::Tried;
+use super::settings::{WriteOutcome, waiting};
 use super::{Method, Operation, Span, Wait, Whole};
 
 /// Makes what is tried in a document stay.
@@ -40,19 +41,4 @@ impl Operation for ConfirmTrial {
     fn patience(&self) -> Duration {
         waiting(self.wait, self.timeout)
     }
-}
-
-/// A change that holds for a while. Then each node shows again what was there before, by its own clock.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Tried {
-    /// Until when it holds, as RFC 3339.
-    pub until: String,
-    /// The fields that it decides.
-    pub fields: Vec<String>,
-    /// What these fields hold after that. Those that are not named here are not there then.
-    pub before: Fields,
-    /// The name of the node where it was written.
-    pub writer: String,
-    /// Who asked for it there.
-    pub actor: String,
 }

@@ -6,34 +6,17 @@ use std::sync::Arc;
 use peerage_crdt::sync::Seen;
 use peerage_crdt::{
     Actor, Agreed, Consent, Cut, Edit, FORGOTTEN_MAX, Holdings, Objection, Path, Replica, Room,
-    SignedChange, WriteError, Written,
+    SignedChange, Written,
 };
 use peerage_types::id::NodeId;
 use peerage_types::skew::ClockOff;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use super::bringing::Bringing;
+use super::error::WriteFailure;
 use super::intake::Intake;
 use super::receipts::Expected;
 use super::views::Views;
-
-/// Why a write did not take place.
-#[derive(Debug, Clone, thiserror::Error)]
-pub enum WriteFailure {
-    /// A rule forbids the write.
-    #[error(transparent)]
-    Rule(#[from] WriteError),
-    /// The clock that would stamp it is wrong.
-    #[error("{0}, and nothing is written with a clock that is so wrong")]
-    Clock(ClockOff),
-    /// The disk did not take it.
-    #[error("it could not be put on disk: {0}")]
-    Disk(Arc<str>),
-    /// The node is leaving the Data Center, or its agent stops. Whether the write took place before
-    /// that is not known.
-    #[error("this node is just leaving the Data Center, or its agent stops")]
-    Stopping,
-}
 
 /// The state of the replica that other nodes are told.
 #[derive(Debug, Clone, PartialEq, Eq)]

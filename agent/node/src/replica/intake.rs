@@ -7,8 +7,8 @@ use std::panic::resume_unwind;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use peerage_crdt::sync::{verified, verified_after};
-use peerage_crdt::{Checked, Dot, Glance, Replica, SignedChange};
+use peerage_crdt::sync::verified;
+use peerage_crdt::{Checked, SignedChange};
 use peerage_host::clock::Clock;
 use peerage_types::allowance::{Allowance, Bucket};
 use peerage_types::id::NodeId;
@@ -17,8 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::sleep;
 
-use super::sync::SyncError;
-use super::{ReplicaHandle, WriteFailure};
+use super::error::{SyncError, WriteFailure};
 
 /// How many changes a peer may bring. To verify as many in a second as this allows in the long run
 /// takes a quarter of a processor.
@@ -26,10 +25,6 @@ const ALLOWANCE: Allowance = Allowance { per_second: 5_000.0, burst: 200_000.0 }
 
 /// How many changes are verified at once: that takes some 10 ms where each is signed alone.
 const CHUNK_MAX: usize = 256;
-
-/// So few changes are verified on this node's own thread: another thread would begin later than this
-/// one is done, since the changes of one commit share a signature.
-const FEW: usize = 64;
 
 /// A peer that has used up more than this share of its allowance has all its changes looked up first.
 const SPARING: f64 = 0.1;
@@ -42,16 +37,7 @@ pub(super) struct Intake {
     peers: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<Bucket>>>>,
     place: Semaphore,
     /// The signatures of the latest small frames, whichever peer brought them.
-    checked: Mutex<Checked>,
-}
-
-/// What a peer brought.
-#[derive(Debug, Default)]
-pub(super) struct Brought {
-    /// All of it.
-    pub(super) dots: Vec<Dot>,
-    /// The changes that this node's disk did not hold, verified.
-    pub(super) new: Vec<SignedChange>,
+    pub(super) checked: Mutex<Checked>,
 }
 
 impl Intake {
@@ -59,7 +45,7 @@ impl Intake {
         Self { clock, peers: Mutex::default(), place: Semaphore::new(1), checked: Mutex::default() }
     }
 
-    fn of(&self, peer: NodeId) -> Arc<tokio::sync::Mutex<Bucket>> {
+    pub(super) fn of(&self, peer: NodeId) -> Arc<tokio::sync::Mutex<Bucket>> {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         let full = || Arc::new(tokio::sync::Mutex::new(Bucket::full(ALLOWANCE, self.now())));
         peers.entry(peer).or_insert_with(full).clone()
@@ -71,7 +57,7 @@ impl Intake {
 
     /// Waits until time has brought what the peer owes, and takes `count` more. Answers whether the
     /// peer has used little of its allowance.
-    async fn admit(&self, bucket: &mut Bucket, count: usize) -> bool {
+    pub(super) async fn admit(&self, bucket: &mut Bucket, count: usize) -> bool {
         bucket.refill(ALLOWANCE, self.now());
         while !bucket.has_one() {
             sleep(bucket.wait(ALLOWANCE)).await;
@@ -82,7 +68,10 @@ impl Intake {
     }
 
     /// Verifies changes beside this node's own thread, a chunk at a time.
-    async fn verify(&self, changes: Vec<ByteBuf>) -> Result<Vec<SignedChange>, SyncError> {
+    pub(super) async fn verify(
+        &self,
+        changes: Vec<ByteBuf>,
+    ) -> Result<Vec<SignedChange>, SyncError> {
         let (mut all, mut changes) = (Vec::with_capacity(changes.len()), changes.into_iter());
         loop {
             let chunk: Vec<ByteBuf> = changes.by_ref().take(CHUNK_MAX).collect();
@@ -105,71 +94,16 @@ impl Intake {
     }
 }
 
-impl ReplicaHandle {
-    /// Verifies the changes that a peer brings, except those that are on this node's disk already.
-    ///
-    /// # Errors
-    /// [`SyncError`]: the peer is broken or lies, and nothing of all this is taken.
-    pub(super) async fn look_through(
-        &self,
-        peer: NodeId,
-        changes: Vec<ByteBuf>,
-    ) -> Result<Brought, SyncError> {
-        let bucket = self.intake.of(peer);
-        let mut bucket = bucket.lock().await;
-        let is_sparing = self.intake.admit(&mut bucket, changes.len()).await;
-        if is_sparing && changes.len() <= FEW {
-            let mut checked = self.intake.checked.lock().unwrap_or_else(PoisonError::into_inner);
-            let new = verified_after(&changes, &mut checked)?;
-            return Ok(Brought { dots: new.iter().map(|change| change.dot).collect(), new });
-        }
-        let look_up = move |replica: &Replica| {
-            let stored = |bytes: &ByteBuf| Glance::at(bytes).filter(|it| replica.has_stored(it));
-            // An honest peer brings changes in their order. If both ends are new, looking at the rest does not pay.
-            let mut ends = changes.first().into_iter().chain(changes.last());
-            if is_sparing && ends.all(|bytes| stored(bytes).is_none()) {
-                return (Vec::new(), changes);
-            }
-            let (mut known, mut rest) = (Vec::new(), Vec::new());
-            for bytes in changes {
-                match stored(&bytes) {
-                    Some(glance) => known.push(glance.dot),
-                    None => rest.push(bytes),
-                }
-            }
-            (known, rest)
-        };
-        let (mut dots, rest) = self.read_stored(look_up).await?;
-        let new = self.intake.verify(rest).await?;
-        dots.extend(new.iter().map(|change| change.dot));
-        Ok(Brought { dots, new })
-    }
-
-    /// Verifies all changes that a peer brings.
-    ///
-    /// # Errors
-    /// As [`look_through`](Self::look_through).
-    pub(super) async fn verify(
-        &self,
-        peer: NodeId,
-        changes: Vec<ByteBuf>,
-    ) -> Result<Vec<SignedChange>, SyncError> {
-        let bucket = self.intake.of(peer);
-        let mut bucket = bucket.lock().await;
-        let _ = self.intake.admit(&mut bucket, changes.len()).await;
-        self.intake.verify(changes).await
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use peerage_crdt::{Actor, Edit, Limits};
+    use peerage_crdt::{Actor, Dot, Edit, Limits, Replica};
     use peerage_types::id::DataCenterId;
     use peerage_types::identity::Keypair;
     use tokio::time::Instant;
 
     use super::*;
-    use crate::replica::memory;
+    use crate::replica::verification::FEW;
+    use crate::replica::{ReplicaHandle, memory};
 
     /// Changes by a node of its own; `x` goes into each.
     fn written(count: usize, x: i64) -> Vec<SignedChange> {

@@ -4,18 +4,19 @@
 //! members, and [`receipts`] count which nodes hold a change.
 
 mod bringing;
+mod error;
 mod handle;
 mod intake;
 pub mod receipts;
 pub mod sync;
 mod task;
+mod verification;
 mod views;
 
 #[cfg(test)]
 pub(crate) mod memory;
 
-pub use handle::{
-    Acknowledged, Closed, Edits, Progress, ReplicaHandle, Untransacted, WriteFailure,
-};
+pub use error::WriteFailure;
+pub use handle::{Acknowledged, Closed, Edits, Progress, ReplicaHandle, Untransacted};
 pub use task::{Disk, Outlet, ReplicaTask};
 pub use views::{View, Views};

@@ -15,9 +15,8 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
-use super::handle::{
-    Acknowledged, Decision, Deferred, Progress, Push, ReplicaHandle, Request, WriteFailure,
-};
+use super::error::WriteFailure;
+use super::handle::{Acknowledged, Decision, Deferred, Progress, Push, ReplicaHandle, Request};
 use super::intake::Intake;
 use super::views::Views;
 use crate::replica::receipts::Receipts;

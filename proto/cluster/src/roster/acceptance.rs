@@ -24,27 +24,13 @@ use peerage_types::time::Hlc;
 use serde_json::{Value, json};
 
 use super::records::edit;
-use super::{Ending, Member, Roster};
+use super::{Ending, Member, Roster, Unaccepted};
 
 /// The field of a member's record.
 const ACCEPTED: &str = "accepted";
 
 /// How many of the nodes that used the invitation before are named.
 const NAMED_MAX: usize = 3;
-
-/// Why a member may let nobody in.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Unaccepted {
-    /// Before it, as many nodes had come by its invitation as that admits.
-    Beyond {
-        /// The invitation.
-        invite: InviteId,
-        /// How many it admits.
-        uses: u32,
-    },
-    /// This member let it in, or made its invitation, and is unaccepted itself.
-    Through(NodeId),
-}
 
 /// Who accepted a member, if the acceptance was for the invitation by which the member came in.
 pub(super) fn read(document: &Document, invite: Option<InviteId>) -> Option<Ending> {

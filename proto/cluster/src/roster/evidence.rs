@@ -3,8 +3,8 @@
 use peerage_crdt::{Replica, SignedChange};
 use peerage_types::id::NodeId;
 
-use super::precedence::{ADMITTED, AGAIN, LEFT, admission_of, setting};
-use super::records::member_at;
+use super::precedence::{admission_of, setting};
+use super::records::{ADMITTED, AGAIN, LEFT, member_at};
 use super::{Member, Roster, Standing, member_path, removal};
 
 /// Whether a change lets a node in.

@@ -1,22 +1,17 @@
-//! One node's record: what the roster holds of it, and how that is read out of its document.
+//! What the roster holds of one node.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use peerage_crdt::{Document, Dot, Edit, SignedChange, Stamp};
+use peerage_crdt::{Dot, Edit, SignedChange, Stamp};
 use peerage_types::address::Address;
 use peerage_types::id::{InviteId, NodeId};
-use peerage_types::links::{ADDRESSES_MAX, canonical};
 use peerage_types::sealing::SealingId;
 use peerage_types::time::Hlc;
-use serde_json::Value;
 
 use super::HostKey;
 use super::Roster;
-use super::acceptance::{self, Unaccepted};
-use super::name::{NodeName, cut};
-use super::precedence::{ADMITTED, Place, setting};
-use super::removal::{self, Removal};
+use super::name::cut;
 
 /// How many addresses are kept at which a member was seen, beside those that it told.
 pub const SEEN_MAX: usize = 2;
@@ -71,6 +66,32 @@ pub enum Standing {
     Removed(Ending),
 }
 
+/// The word of one member that a node is to be out.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Removal {
+    pub(super) dot: Dot,
+    pub(super) stamp: Stamp,
+    /// Which of its writer's removals it is, from 1, as the writer says. A writer that has said so several times
+    /// has used up each number.
+    pub(super) numbers: BTreeSet<u64>,
+    /// Who asked for it.
+    pub asked: Ending,
+}
+
+/// Why a member may let nobody in.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Unaccepted {
+    /// Before it, as many nodes had come by its invitation as that admits.
+    Beyond {
+        /// The invitation.
+        invite: InviteId,
+        /// How many it admits.
+        uses: u32,
+    },
+    /// This member let it in, or made its invitation, and is unaccepted itself.
+    Through(NodeId),
+}
+
 /// What the roster holds of one node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Member {
@@ -82,7 +103,7 @@ pub struct Member {
     pub given_name: String,
     /// Whether it belongs, left or was removed.
     pub standing: Standing,
-    /// Where it says that it is reached, the best address first; at most [`ADDRESSES_MAX`].
+    /// Where it says that it is reached, the best address first; at most [`ADDRESSES_MAX`](super::ADDRESSES_MAX).
     pub addresses: Vec<Address>,
     /// The addresses from which its packets came to the member that admitted it, beside those that
     /// it told. They are tried after all others, since a router may have translated the node's
@@ -129,7 +150,7 @@ pub struct Member {
 }
 
 /// The field in which a member publishes its sealing key.
-const SEALING: &str = "sealing";
+pub(super) const SEALING: &str = "sealing";
 
 /// The edit by which a member publishes its sealing key in its own record. The number makes it say something
 /// new also where another member wrote the same there, whose word does not count.
@@ -138,77 +159,7 @@ pub fn publishing(key: SealingId, number: u32) -> Edit {
     Edit { set: [(field, format!("{key}.{number}").into())].into(), ..Edit::default() }
 }
 
-/// The sealing key of a member. Only its own word counts.
-fn sealing(id: NodeId, document: &Document) -> Option<SealingId> {
-    let own = document.siblings(SEALING).filter(|change| change.dot.writer.node == id);
-    let key = |text: &str| text.split_once('.')?.0.parse().ok();
-    own.filter_map(|change| key(change.set.get(SEALING)?.as_str()?)).last()
-}
-
 impl Member {
-    /// Reads a member's record. A record without an admission (that change is still on its way)
-    /// names no member, unless it says that the node was removed. How the node stands follows from
-    /// the records of all ([`removal`]).
-    pub(super) fn read(id: NodeId, document: &Document) -> Option<Self> {
-        // An admission that is only quoted still gives the node its name and its addresses.
-        let value = |field: &str| {
-            document.value(field).or_else(|| document.quoted(ADMITTED).last()?.set.get(field))
-        };
-        let given_name = match value("name").and_then(Value::as_str) {
-            Some(name) if name.parse::<NodeName>().is_ok() => name.to_owned(),
-            _ => format!("node-{}", id.short()),
-        };
-        let removals = Removal::all(document);
-        let place = Place::read(id, document, &given_name);
-        let admission = match &place {
-            Some(place) => place.admission,
-            None => setting(document, "removed").next()?,
-        };
-        let admitted = place.as_ref().map_or(admission.stamp(), |place| place.admitted);
-        let texts = |name: &str| {
-            let list = value(name).and_then(Value::as_array);
-            list.into_iter().flatten().filter_map(Value::as_str)
-        };
-        let addresses = texts("addresses").filter_map(|text| text.parse().ok());
-        let addresses = addresses.map(Address::canonical).take(ADDRESSES_MAX).collect();
-        let seen = texts("seen").filter_map(|text| text.parse().ok());
-        let seen = seen.map(canonical).take(SEEN_MAX).collect();
-        let said = place.as_ref().and_then(|place| place.terms);
-        let invite = said.and_then(|said| said.get("invite")?.as_str()?.parse().ok());
-        let used = said.and_then(|said| said.get("used")?.as_array()).into_iter().flatten();
-        let used = used.take(USED_MAX).filter_map(|used| {
-            let (by, since) = (used.get(0)?.as_str()?, used.get(1)?.as_u64()?);
-            Some((by.parse().ok()?, Hlc(since).min(admitted.at)))
-        });
-        let used = used.collect();
-        let claim = place.as_ref().map_or(admitted.at, |place| place.claim);
-        Some(Self {
-            id,
-            name: given_name.clone(),
-            given_name,
-            standing: Standing::Member,
-            addresses,
-            seen,
-            sealing: sealing(id, document),
-            host_key: HostKey::of(id, document),
-            admitted,
-            since: place.as_ref().map_or(admitted.at, |place| place.since),
-            claim,
-            own_claim: claim,
-            replaces: place.as_ref().and_then(Place::replaces),
-            admitted_by: place.as_ref().map_or(id, |_| admission.dot.writer.node),
-            admission: place.as_ref().map(|place| place.admission.dot),
-            invite,
-            used,
-            accepted: acceptance::read(document, invite),
-            unaccepted: None,
-            left: place.and_then(|place| place.left).map(Ending::of),
-            removals,
-            objects: removal::objects(id, document),
-            is_final: false,
-        })
-    }
-
     /// How many times it has belonged before and left; at most [`USED_MAX`] count.
     pub fn memberships_before(&self) -> usize {
         self.used.len()

@@ -9,6 +9,7 @@
 //! nodes beyond its uses may let nobody in until they are accepted ([`acceptance`]).
 
 mod acceptance;
+mod decode;
 mod events;
 mod evidence;
 mod host_key;
@@ -33,17 +34,18 @@ use peerage_types::id::{InviteId, NodeId};
 use self::name::cut;
 use self::records::{invite_at, member_at};
 
-pub use self::acceptance::Unaccepted;
 pub use self::events::RosterEvent;
 pub use self::evidence::{admission_chain, admissions_by, ending_of, endings_in, is_admission};
 pub use self::host_key::HostKey;
 pub use self::invites::InviteRecord;
-pub use self::member::{Ending, JOIN_DOOR, Member, SEEN_MAX, Standing, USED_MAX, publishing};
+pub use self::member::{
+    Ending, JOIN_DOOR, Member, Removal, SEEN_MAX, Standing, USED_MAX, Unaccepted, publishing,
+};
 pub use self::name::{
     DATACENTER_NAME_CHARS_MAX, NODE_NAME_BYTES_MAX, NameError, NodeName, datacenter_name, one_name,
 };
 pub use self::records::{datacenter_path, invite_path, member_path};
-pub use self::removal::{ALONE_MAX, Removal, is_objection, objection_of};
+pub use self::removal::{ALONE_MAX, is_objection, objection_of};
 pub use self::strangers::strangers;
 pub use peerage_types::links::ADDRESSES_MAX;
 

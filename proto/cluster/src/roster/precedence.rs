@@ -39,15 +39,8 @@ use peerage_types::id::{DataCenterId, NodeId};
 use peerage_types::time::Hlc;
 use serde_json::{Value, json};
 
+use super::records::{ADMITTED, AGAIN, LEFT};
 use super::{Member, Removal, Roster, Standing, one_name};
-
-/// The fields of a member's record by which it is let in: the first begins a membership, the second
-/// says that a node which belonged was let in again.
-pub(super) const ADMITTED: &str = "admitted";
-pub(super) const AGAIN: &str = "again";
-
-/// The field in which a node says that it leaves.
-pub(super) const LEFT: &str = "left";
 
 /// In the value of an admission: the member whose place the node takes.
 const REPLACES: &str = "replaces";

@@ -8,8 +8,15 @@ use peerage_types::id::{InviteId, NodeId};
 use serde_json::{Value, json};
 
 use super::member::SEEN_MAX;
-use super::precedence::{ADMITTED, AGAIN, LEFT};
 use super::{Member, NodeName, Roster};
+
+/// The fields of a member's record by which it is let in: the first begins a membership, the second
+/// says that a node which belonged was let in again.
+pub(super) const ADMITTED: &str = "admitted";
+pub(super) const AGAIN: &str = "again";
+
+/// The field in which a node says that it leaves.
+pub(super) const LEFT: &str = "left";
 
 /// The record of the Data Center itself.
 pub fn datacenter_path() -> Path {

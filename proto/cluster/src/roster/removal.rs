@@ -34,13 +34,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_crdt::{Document, Dot, Edit, Replica, SignedChange, Stamp};
+use peerage_crdt::{Document, Edit, Replica, SignedChange};
 use peerage_types::id::NodeId;
 use serde_json::json;
 
 use super::precedence::{admission_of, setting};
 use super::records::{edit, member_at};
-use super::{Ending, Member, Roster, Standing, member_path};
+use super::{Ending, Member, Removal, Roster, Standing, member_path};
 
 /// How many nodes a member can put out alone, though they object.
 pub const ALONE_MAX: u64 = 3;
@@ -53,18 +53,6 @@ const REMOVED: &str = "removed";
 /// The node revokes its removal. This field is terminal, as the removal is
 /// ([`peerage_crdt::document`]): every word stays.
 const OBJECTS: &str = "revoked";
-
-/// The word of one member that a node is to be out.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Removal {
-    pub(super) dot: Dot,
-    stamp: Stamp,
-    /// Which of its writer's removals it is, from 1, as the writer says. A writer that has said so several times
-    /// has used up each number.
-    numbers: BTreeSet<u64>,
-    /// Who asked for it.
-    pub asked: Ending,
-}
 
 impl Removal {
     /// The removals of a node on record, one of each member that wrote any, earliest first.

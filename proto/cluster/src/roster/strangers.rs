@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use peerage_crdt::Replica;
 use peerage_types::id::NodeId;
 
-use super::precedence::{ADMITTED, AGAIN, founds, setting};
-use super::records::member_at;
+use super::precedence::{founds, setting};
+use super::records::{ADMITTED, AGAIN, member_at};
 
 /// The keys that have signed changes, and from which no chain of admissions leads to the founder. None where
 /// this node's own chain is not complete here: then it cannot tell.

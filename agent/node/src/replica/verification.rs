@@ -1,0 +1,80 @@
+//! Verifies the signatures of changes from a peer, within the rate limits of [`intake`](super::intake).
+
+use std::sync::PoisonError;
+
+use peerage_crdt::sync::verified_after;
+use peerage_crdt::{Dot, Glance, Replica, SignedChange};
+use peerage_types::id::NodeId;
+use serde_bytes::ByteBuf;
+
+use super::error::SyncError;
+use super::handle::ReplicaHandle;
+
+/// So few changes are verified on this node's own thread: another thread would begin later than this
+/// one is done, since the changes of one commit share a signature.
+pub(super) const FEW: usize = 64;
+
+/// What a peer brought.
+#[derive(Debug, Default)]
+pub(super) struct Brought {
+    /// All of it.
+    pub(super) dots: Vec<Dot>,
+    /// The changes that this node's disk did not hold, verified.
+    pub(super) new: Vec<SignedChange>,
+}
+
+impl ReplicaHandle {
+    /// Verifies the changes that a peer brings, except those that are on this node's disk already.
+    ///
+    /// # Errors
+    /// [`SyncError`]: the peer is broken or lies, and nothing of all this is taken.
+    pub(super) async fn look_through(
+        &self,
+        peer: NodeId,
+        changes: Vec<ByteBuf>,
+    ) -> Result<Brought, SyncError> {
+        let bucket = self.intake.of(peer);
+        let mut bucket = bucket.lock().await;
+        let is_sparing = self.intake.admit(&mut bucket, changes.len()).await;
+        if is_sparing && changes.len() <= FEW {
+            let mut checked = self.intake.checked.lock().unwrap_or_else(PoisonError::into_inner);
+            let new = verified_after(&changes, &mut checked)?;
+            return Ok(Brought { dots: new.iter().map(|change| change.dot).collect(), new });
+        }
+        let look_up = move |replica: &Replica| {
+            let stored = |bytes: &ByteBuf| Glance::at(bytes).filter(|it| replica.has_stored(it));
+            // An honest peer brings changes in their order. If both ends are new, looking at the rest does not pay.
+            let mut ends = changes.first().into_iter().chain(changes.last());
+            if is_sparing && ends.all(|bytes| stored(bytes).is_none()) {
+                return (Vec::new(), changes);
+            }
+            let (mut known, mut rest) = (Vec::new(), Vec::new());
+            for bytes in changes {
+                match stored(&bytes) {
+                    Some(glance) => known.push(glance.dot),
+                    None => rest.push(bytes),
+                }
+            }
+            (known, rest)
+        };
+        let (mut dots, rest) = self.read_stored(look_up).await?;
+        let new = self.intake.verify(rest).await?;
+        dots.extend(new.iter().map(|change| change.dot));
+        Ok(Brought { dots, new })
+    }
+
+    /// Verifies all changes that a peer brings.
+    ///
+    /// # Errors
+    /// As [`look_through`](Self::look_through).
+    pub(super) async fn verify(
+        &self,
+        peer: NodeId,
+        changes: Vec<ByteBuf>,
+    ) -> Result<Vec<SignedChange>, SyncError> {
+        let bucket = self.intake.of(peer);
+        let mut bucket = bucket.lock().await;
+        let _ = self.intake.admit(&mut bucket, changes.len()).await;
+        self.intake.verify(changes).await
+    }
+}

@@ -1,0 +1,86 @@
+//! Decodes a member's record from its document.
+
+use peerage_crdt::Document;
+use peerage_types::address::Address;
+use peerage_types::id::NodeId;
+use peerage_types::links::{ADDRESSES_MAX, canonical};
+use peerage_types::sealing::SealingId;
+use peerage_types::time::Hlc;
+use serde_json::Value;
+
+use super::member::{Ending, Member, Removal, SEALING, SEEN_MAX, Standing, USED_MAX};
+use super::precedence::{Place, setting};
+use super::records::ADMITTED;
+use super::{HostKey, NodeName, acceptance, removal};
+
+impl Member {
+    /// Reads a member's record. A record without an admission (that change is still on its way)
+    /// names no member, unless it says that the node was removed. How the node stands follows from
+    /// the records of all ([`removal`]).
+    pub(super) fn read(id: NodeId, document: &Document) -> Option<Self> {
+        // An admission that is only quoted still gives the node its name and its addresses.
+        let value = |field: &str| {
+            document.value(field).or_else(|| document.quoted(ADMITTED).last()?.set.get(field))
+        };
+        let given_name = match value("name").and_then(Value::as_str) {
+            Some(name) if name.parse::<NodeName>().is_ok() => name.to_owned(),
+            _ => format!("node-{}", id.short()),
+        };
+        let removals = Removal::all(document);
+        let place = Place::read(id, document, &given_name);
+        let admission = match &place {
+            Some(place) => place.admission,
+            None => setting(document, "removed").next()?,
+        };
+        let admitted = place.as_ref().map_or(admission.stamp(), |place| place.admitted);
+        let texts = |name: &str| {
+            let list = value(name).and_then(Value::as_array);
+            list.into_iter().flatten().filter_map(Value::as_str)
+        };
+        let addresses = texts("addresses").filter_map(|text| text.parse().ok());
+        let addresses = addresses.map(Address::canonical).take(ADDRESSES_MAX).collect();
+        let seen = texts("seen").filter_map(|text| text.parse().ok());
+        let seen = seen.map(canonical).take(SEEN_MAX).collect();
+        let said = place.as_ref().and_then(|place| place.terms);
+        let invite = said.and_then(|said| said.get("invite")?.as_str()?.parse().ok());
+        let used = said.and_then(|said| said.get("used")?.as_array()).into_iter().flatten();
+        let used = used.take(USED_MAX).filter_map(|used| {
+            let (by, since) = (used.get(0)?.as_str()?, used.get(1)?.as_u64()?);
+            Some((by.parse().ok()?, Hlc(since).min(admitted.at)))
+        });
+        let used = used.collect();
+        let claim = place.as_ref().map_or(admitted.at, |place| place.claim);
+        Some(Self {
+            id,
+            name: given_name.clone(),
+            given_name,
+            standing: Standing::Member,
+            addresses,
+            seen,
+            sealing: sealing(id, document),
+            host_key: HostKey::of(id, document),
+            admitted,
+            since: place.as_ref().map_or(admitted.at, |place| place.since),
+            claim,
+            own_claim: claim,
+            replaces: place.as_ref().and_then(Place::replaces),
+            admitted_by: place.as_ref().map_or(id, |_| admission.dot.writer.node),
+            admission: place.as_ref().map(|place| place.admission.dot),
+            invite,
+            used,
+            accepted: acceptance::read(document, invite),
+            unaccepted: None,
+            left: place.and_then(|place| place.left).map(Ending::of),
+            removals,
+            objects: removal::objects(id, document),
+            is_final: false,
+        })
+    }
+}
+
+/// The sealing key of a member. Only its own word counts.
+fn sealing(id: NodeId, document: &Document) -> Option<SealingId> {
+    let own = document.siblings(SEALING).filter(|change| change.dot.writer.node == id);
+    let key = |text: &str| text.split_once('.')?.0.parse().ok();
+    own.filter_map(|change| key(change.set.get(SEALING)?.as_str()?)).last()
+}
