@@ -10,7 +10,7 @@ use peerage_tests::patience::{LATER, until};
 use peerage_tests::process::rss_bytes;
 use serde_json::{Value, json};
 
-use crate::{branch, guests, names, run, shows};
+use super::{branch, guests, names, run, shows};
 
 fn alone(dockerd: &Dockerd) -> Agent {
     let mut agent = dockerd.agent("pve-1");

@@ -10,7 +10,7 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::json;
 
-use crate::host;
+use super::host;
 
 /// Where the secret number of a P-256 key stands in PKCS #8.
 const SCALAR: std::ops::Range<usize> = 36..68;

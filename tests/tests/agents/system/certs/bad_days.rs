@@ -5,7 +5,7 @@ use peerage_tests::acme::{Call, Front, Mishap, Policy, Setup, Site, now_ms, watc
 use peerage_tests::patience::LATER;
 use serde_json::json;
 
-use crate::host;
+use super::host;
 
 const NODES: usize = 10;
 

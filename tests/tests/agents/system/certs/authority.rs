@@ -8,7 +8,7 @@ use peerage_tests::patience::{LATER, until};
 use peerage_tests::{Agent, Fleet, Lab, Layout};
 use serde_json::json;
 
-use crate::page_port;
+use super::page_port;
 
 #[test]
 fn a_removal_calls_for_a_rotation_during_which_both_roots_are_good() {

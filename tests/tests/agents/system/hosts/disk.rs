@@ -9,7 +9,7 @@ use peerage_tests::hosts::{Host, Kit, Site};
 use peerage_tests::patience::{LATER, SOON, eventually, until};
 use serde_json::{Value, json};
 
-use crate::writer::holds_all;
+use super::writer::holds_all;
 
 /// As small as a journaling file system can be and still hold an agent's data.
 const VOLUME_MEGABYTES: u64 = 16;

@@ -8,7 +8,7 @@ use peerage_tests::acme::{Call, Mishap, Pebble, Policy, Setup, Site, serial, wat
 use peerage_tests::patience::LATER;
 use serde_json::json;
 
-use crate::host;
+use super::host;
 
 #[test]
 fn a_rollover_is_finished_whenever_its_node_dies_and_an_absent_node_learns_the_key() {

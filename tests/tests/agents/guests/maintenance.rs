@@ -7,7 +7,7 @@ use peerage_tests::patience::{LATER, until};
 use peerage_tests::servers::{Protocol, Server};
 use serde_json::{Value, json};
 
-use crate::{pair, run, shows};
+use super::{pair, run, shows};
 
 fn phase(agent: &Agent) -> Value {
     agent.members()[1]["maintenance"]["phase"].clone()

@@ -10,7 +10,7 @@ use peerage_tests::acme::{
 use peerage_tests::patience::{LATER, until};
 use serde_json::json;
 
-use crate::{host, is_full, notice};
+use super::{host, is_full, notice};
 
 #[test]
 fn a_client_of_nginx_never_fails_while_short_certificates_are_renewed() {

@@ -8,7 +8,7 @@ use peerage_tests::acme::{Call, Message, Mishap, Nginx, Site, are_installed};
 use peerage_tests::patience::{SOON, until};
 use serde_json::json;
 
-use crate::host;
+use super::host;
 
 const CHALLENGES: &str = ".well-known/acme-challenge";
 

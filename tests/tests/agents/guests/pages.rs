@@ -6,7 +6,7 @@ use peerage_tests::dockerd::Dockerd;
 use peerage_tests::patience::{LATER, until};
 use serde_json::json;
 
-use crate::pair;
+use super::pair;
 
 #[test]
 fn the_pages_follow_the_guests_and_steer_them() {

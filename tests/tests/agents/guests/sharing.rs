@@ -13,7 +13,7 @@ use peerage_tests::sim::keepers::cost;
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-use crate::{branch, guests, names, pair, run, shows};
+use super::{branch, guests, names, pair, run, shows};
 
 #[test]
 fn the_tree_the_list_and_who_has_tell_the_guests_of_another_node() {

@@ -9,7 +9,7 @@ use peerage_tests::patience::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-use crate::{guests, names, pair, run, shows};
+use super::{guests, names, pair, run, shows};
 
 #[track_caller]
 fn is_asked(dockerd: &Dockerd, action: &str) {

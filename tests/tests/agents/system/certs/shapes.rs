@@ -7,7 +7,7 @@ use peerage_tests::Ran;
 use peerage_tests::acme::{Call, Issued, Site, are_installed, now_ms, serial};
 use serde_json::json;
 
-use crate::host;
+use super::host;
 
 const HOUR_MS: u64 = 3_600_000;
 

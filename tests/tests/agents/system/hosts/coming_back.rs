@@ -8,7 +8,7 @@ use peerage_tests::patience::{LATER, SOON, until};
 use peerage_tests::skipped;
 use serde_json::{Value, json};
 
-use crate::writer::{Writer, holds_all};
+use super::writer::{Writer, holds_all};
 
 /// A stall that happens on every host and is no failure.
 const STALL: Duration = Duration::from_secs(1);

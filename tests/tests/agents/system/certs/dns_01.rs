@@ -7,7 +7,7 @@ use peerage_tests::acme::{Call, Mishap, Setup, Site};
 use peerage_tests::patience::{LATER, SOON, until};
 use serde_json::json;
 
-use crate::host;
+use super::host;
 
 /// A hook for each style, as its own client would call it.
 const HOOKS: [(&str, &str); 6] = [

@@ -9,7 +9,7 @@ use peerage_tests::acme::{Call, Manners, Policy, Setup, Site, now_ms, serial, wa
 use peerage_tests::patience::{LATER, until};
 use serde_json::json;
 
-use crate::{host, is_full};
+use super::{host, is_full};
 
 const MANY: usize = 200;
 

@@ -7,7 +7,7 @@ use peerage_tests::acme::{Call, Manners, Mishap, Setup, Site, serial};
 use peerage_tests::patience::{LATER, until};
 use serde_json::json;
 
-use crate::host;
+use super::host;
 
 /// The requests between the steps from `permitted` to `issued`.
 const CALLS: [Call; 5] =

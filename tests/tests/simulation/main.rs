@@ -9,6 +9,9 @@
 //! caught too, break one in `proto` (let `Register::insert` clear the siblings, take `removed` out
 //! of the terminal fields) and run this.
 
+mod scale_laws;
+mod years;
+
 use std::env;
 use std::io::{self, Write};
 use std::panic;

@@ -4,7 +4,7 @@ use peerage_tests::acme::{Call, Message, Mishap, Site, Visit, serial, watch};
 use peerage_tests::patience::LATER;
 use serde_json::json;
 
-use crate::{host, page_port};
+use super::{host, page_port};
 
 #[test]
 fn the_pages_get_certificates_and_order_them() {

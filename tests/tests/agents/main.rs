@@ -1,0 +1,49 @@
+//! Tests with real agent processes.
+//!
+//! A test that needs root, a tool or a long wait stands in a module named `system`, which is
+//! compiled only with the feature of that name. All other tests use loopback and need only Rust.
+
+mod acceptance;
+mod apart;
+mod backup;
+mod clocks;
+mod consumers;
+mod cut_off;
+mod damage;
+mod deeds;
+mod demo;
+mod deploy;
+mod fleet_of_ten;
+mod for_programs;
+mod founding_and_joining;
+mod full_store;
+mod guests;
+mod guide;
+mod host_users;
+mod hostile;
+mod identity;
+mod invitations;
+mod joining_under_strain;
+mod leaving;
+mod links;
+mod liveness;
+mod mirror;
+mod names;
+mod notices;
+mod overlay;
+mod owned;
+mod partitions;
+mod refusals;
+mod restarts;
+mod settings;
+mod signals;
+mod slips;
+mod socket;
+mod strangers;
+mod streams;
+#[cfg(feature = "system")]
+mod system;
+mod targets;
+mod through_nodes;
+mod unread_answers;
+mod versions;
