@@ -1,10 +1,8 @@
-//! Inside a room, files know each other in one direction only, so that each can be read with those
-//! below it alone.
+//! The files of one folder import each other without cycles, so that they can be read bottom-up.
 //!
-//! A room is a folder of modules. Its files, and the folders in it, are what knows each other there;
-//! what a folder holds is looked at as a room of its own. The file that opens the room
-//! (`mod.rs`, or the file beside the folder with the folder's name) puts the others together and is
-//! left out, as tests are; a name that it passes on counts as a use of the file that has the name.
+//! Cargo enforces this between crates. Here it is checked for each folder of modules inside a crate.
+//! A subfolder counts as one file. The parent module (`lib.rs`, `mod.rs`, or the file named after the
+//! folder) and tests are left out. A name that the parent re-exports counts for the file that defines it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,250 +10,153 @@ use std::path::Path;
 
 use peerage_tests::binary;
 
-use super::paths::{Name, absolute, declares, imports, paths, without_tests};
-use super::{Table, code};
+use super::imports::{Name, absolute, declares, imports, paths, production_code};
+use super::manifests::crates;
 
-/// Circles that are known and not ended yet: the room, and all files that are in the circle. One that
-/// is no circle any more, or a smaller one, is to be taken out of here.
-const KNOWN: &[(&str, &[&str])] = &[
-    (
-        "proto/src/api",
-        &[
-            "access",
-            "apply",
-            "backup",
-            "certs",
-            "deeds",
-            "effects",
-            "events",
-            "going_back",
-            "guests",
-            "invites",
-            "links",
-            "members",
-            "node",
-            "operation",
-            "schema",
-            "secrets",
-            "settings",
-            "table",
-            "trial",
-        ],
-    ),
-    ("proto/src/roster", &["acceptance", "member", "precedence", "records", "removal"]),
-    ("agent/src/replica", &["handle", "intake", "sync"]),
-];
+/// Source texts, each with the module path below the file or subfolder that it belongs to.
+type Sources = Vec<(Name, String)>;
 
 #[test]
-fn the_files_of_a_room_know_each_other_in_no_circle_but_the_known_ones() {
-    let rooms: Vec<Room> = ["agent/src", "proto/src"].into_iter().flat_map(rooms).collect();
-    assert!(rooms.iter().any(|room| room.name == "agent/src/mesh/wire" && room.files.len() > 8));
-    let circles = rooms.iter().flat_map(Room::circles);
-    let found: BTreeMap<_, _> =
-        circles.map(|circle| ((circle.room, circle.files), circle.uses)).collect();
-    let owned = |(room, files): &(&str, &[&str])| {
-        (room.to_string(), files.iter().map(ToString::to_string).collect::<BTreeSet<_>>())
-    };
-    let known: BTreeSet<_> = KNOWN.iter().map(owned).collect();
-    let new: Vec<_> = found.iter().filter(|(circle, _)| !known.contains(circle)).collect();
-    assert!(new.is_empty(), "files know each other in a circle: {new:#?}");
-    let gone: Vec<_> = known.iter().filter(|circle| !found.contains_key(circle)).collect();
-    assert!(gone.is_empty(), "take out of the table what is no circle any more: {gone:#?}");
+fn files_of_a_folder_import_each_other_without_cycles() {
+    let mut folders = Vec::new();
+    for member in crates().iter().filter(|member| member.folder != "tests") {
+        let src = format!("{}/src", member.folder);
+        collect(&binary::workspace().join(&src), &src, &[], &mut folders);
+    }
+    for name in ["agent/mesh/src", "agent/mesh/src/wire"] {
+        let folder = folders.iter().find(|folder| folder.name == name).unwrap();
+        assert!(folder.files.keys().any(|file| !folder.imports_of(file).is_empty()), "{name}");
+    }
+    let cycles = folders.iter().map(|folder| (&folder.name, folder.cyclic_imports()));
+    let cycles: BTreeMap<_, _> = cycles.filter(|(_, imports)| !imports.is_empty()).collect();
+    assert!(cycles.is_empty(), "these imports form cycles: {cycles:#?}");
 }
 
 #[test]
-fn a_circle_of_files_is_found_however_they_name_each_other() {
-    let opens = "mod a;\nmod b;\nmod c;\npub use a::{A, X as Y};\nuse crate::room::b::B;";
-    let circle = |a: &str, b: &str| {
+fn cycle_is_found_in_every_import_syntax() {
+    let parent = "mod a;\nmod b;\nmod c;\npub use a::{A, X as Y};\nuse crate::top::b::B;";
+    let cycle = |a: &str, b: &str| {
         let files = [("a", a), ("b", b), ("c", "")];
         let files = files.map(|(name, text)| (name.to_owned(), vec![(vec![], text.to_owned())]));
-        let room = Room::new("agent/src/room", &["room"], opens, files.into());
-        room.circles().into_iter().map(|circle| circle.files).collect::<Vec<_>>()
+        Folder::new("src/top", &["top"], parent, files.into()).cyclic_imports()
     };
     for to_a in
         ["use super::a::X;", "use super::{a, c::C};", "use super::Y;", "fn f(_: super::A) {}"]
     {
-        for to_b in ["use crate::room::{\n    b::Z,\n};", "use crate::room::B;", "use super::b;"] {
-            assert_eq!(circle(to_b, to_a), [["a", "b"].map(str::to_owned).into()], "{to_a} {to_b}");
-            assert!(circle(to_b, "").is_empty() && circle("", to_a).is_empty(), "{to_a} {to_b}");
+        for to_b in ["use crate::top::{\n    b::Z,\n};", "use crate::top::B;", "use super::b;"] {
+            assert_eq!(cycle(to_b, to_a), ["a -> b", "b -> a"], "{to_a} {to_b}");
+            assert!(cycle(to_b, "").is_empty() && cycle("", to_a).is_empty(), "{to_a} {to_b}");
         }
     }
-    // What mod.rs has itself, other rooms, comments and tests make no circle.
+    // Items of the parent, other folders, comments and tests make no cycle.
     let tests = "#[cfg(test)]\nmod tests {\n    use super::a::A;\n}\nfn f() {}";
-    for none in ["use super::Room;", "use crate::b::B;", "// super::a", "use super::C;", tests] {
-        assert!(circle("use super::b::B;", none).is_empty(), "{none}");
+    for none in ["use super::Top;", "use crate::b::B;", "// super::a", "use super::C;", tests] {
+        assert!(cycle("use super::b::B;", none).is_empty(), "{none}");
     }
 }
 
 #[test]
-fn what_lies_deeper_in_a_room_uses_for_its_folder() {
-    let deeper =
-        ("sub".to_owned(), vec![(vec!["x".to_owned()], "use super::super::a;".to_owned())]);
+fn imports_of_a_nested_file_count_for_its_subfolder() {
+    let sub = ("sub".to_owned(), vec![(vec!["x".to_owned()], "use super::super::a;".to_owned())]);
     let a = ("a".to_owned(), vec![(vec![], "use super::sub::x::X;".to_owned())]);
-    let room = Room::new("agent/src/room", &["room"], "mod a;\nmod sub;", [deeper, a].into());
-    let circles = room.circles();
-    assert_eq!(circles.len(), 1);
-    assert_eq!(circles[0].uses, ["a uses sub::x::X", "sub uses a"]);
-}
-
-/// Files that know each other in a circle.
-struct Circle {
-    room: String,
-    files: BTreeSet<String>,
-    /// The uses that make the circle, in words.
-    uses: Vec<String>,
+    let folder = Folder::new("src/top", &["top"], "mod a;\nmod sub;", [sub, a].into());
+    assert_eq!(folder.cyclic_imports(), ["a -> sub", "sub -> a"]);
 }
 
 /// A folder of modules.
-struct Room {
-    /// The folder, from the workspace on.
+struct Folder {
+    /// Its path, relative to the workspace.
     name: String,
-    /// The path of the module.
+    /// The path of the parent module.
     module: Name,
-    /// The files of names that the room passes on.
-    passed_on: BTreeMap<String, String>,
-    /// Each file or folder with its texts, and with the path below it that each of them has.
-    files: BTreeMap<String, Vec<(Name, String)>>,
+    /// The file that defines each name which the parent module imports.
+    reexports: BTreeMap<String, String>,
+    files: BTreeMap<String, Sources>,
 }
 
-impl Room {
-    /// `opens` is the text of the file that opens the room.
+impl Folder {
     fn new(
         name: &str,
         module: &[&str],
-        opens: &str,
-        mut files: BTreeMap<String, Vec<(Name, String)>>,
+        parent: &str,
+        mut files: BTreeMap<String, Sources>,
     ) -> Self {
         let module: Name = module.iter().map(ToString::to_string).collect();
-        let opens = without_tests(&code(opens));
-        // A file that only tests have is not declared without them.
-        files.retain(|file, _| opens.lines().any(|line| declares(line, file)));
-        let mut passed_on = BTreeMap::new();
-        for (path, alias) in imports(&opens) {
+        let parent = production_code(parent);
+        files.retain(|file, _| parent.lines().any(|line| declares(line, file)));
+        let mut reexports = BTreeMap::new();
+        for (path, alias) in imports(&parent) {
             let path = absolute(&path, &module).unwrap_or(path);
             let below = path.strip_prefix(&module[..]).unwrap_or(&path);
             if let [file, .., last] = below
                 && files.contains_key(file)
             {
-                passed_on.insert(alias.unwrap_or(last.clone()), file.clone());
+                reexports.insert(alias.unwrap_or(last.clone()), file.clone());
             }
         }
-        Self { name: name.to_owned(), module, passed_on, files }
+        Self { name: name.to_owned(), module, reexports, files }
     }
 
-    /// What each file uses of the others, by name.
-    fn uses(&self, file: &str) -> BTreeMap<String, BTreeSet<String>> {
-        let mut uses: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    /// Returns the other files of this folder that `file` refers to.
+    fn imports_of(&self, file: &str) -> BTreeSet<&str> {
+        let mut imported = BTreeSet::new();
         for (below, text) in &self.files[file] {
-            let mut module = self.module.clone();
-            module.push(file.to_owned());
-            module.extend(below.iter().cloned());
-            for path in paths(&without_tests(&code(text))) {
+            let module = [&self.module[..], &[file.to_owned()], below].concat();
+            for path in paths(&production_code(text)) {
                 let Some(path) = absolute(&path, &module) else { continue };
-                let Some(below @ [first, ..]) = path.strip_prefix(&self.module[..]) else {
-                    continue;
-                };
+                let Some([first, ..]) = path.strip_prefix(&self.module[..]) else { continue };
                 let owner = self.files.get_key_value(first).map(|(file, _)| file);
-                if let Some(owner) =
-                    owner.or(self.passed_on.get(first)).filter(|used| *used != file)
-                {
-                    uses.entry(owner.clone()).or_default().insert(below.join("::"));
-                }
+                imported.extend(owner.or(self.reexports.get(first)).map(String::as_str));
             }
         }
-        uses
+        imported.remove(file);
+        imported
     }
 
-    fn circles(&self) -> Vec<Circle> {
-        let uses: BTreeMap<_, _> = self.files.keys().map(|file| (file, self.uses(file))).collect();
-        let graph: Table = uses
-            .iter()
-            .map(|(file, uses)| (file.to_string(), uses.keys().cloned().collect()))
-            .collect();
-        let mut circles: Vec<Circle> = Vec::new();
-        for file in self.files.keys() {
-            let around = |other: &&String| {
-                reached(&graph, file).contains(*other) && reached(&graph, other).contains(file)
-            };
-            let files: BTreeSet<String> = self.files.keys().filter(around).cloned().collect();
-            if files.is_empty() || circles.iter().any(|circle| circle.files == files) {
-                continue;
+    /// Returns each import that lies on a cycle, as `from -> to`.
+    fn cyclic_imports(&self) -> Vec<String> {
+        let graph: BTreeMap<&str, _> =
+            self.files.keys().map(|file| (file.as_str(), self.imports_of(file))).collect();
+        let reaches = |from: &str, to: &str| {
+            let (mut seen, mut next) = (BTreeSet::<&str>::new(), vec![from]);
+            while let Some(file) = next.pop() {
+                next.extend(graph[file].iter().filter(|imported| seen.insert(imported)));
             }
-            let inside = files.iter().flat_map(|file| {
-                let used = uses[file].iter().filter(|(used, _)| files.contains(*used));
-                used.flat_map(move |(_, names)| {
-                    names.iter().map(move |name| format!("{file} uses {name}"))
-                })
-            });
-            let uses = inside.collect();
-            circles.push(Circle { room: self.name.clone(), files, uses });
-        }
-        circles
+            seen.contains(to)
+        };
+        let edges = graph.iter().flat_map(|(from, all)| all.iter().map(move |to| (from, to)));
+        let cyclic = edges.filter(|(from, to)| reaches(to, from));
+        cyclic.map(|(from, to)| format!("{from} -> {to}")).collect()
     }
 }
 
-/// What can be reached from a file by going from use to use.
-fn reached(graph: &Table, from: &str) -> BTreeSet<String> {
-    let (mut reached, mut next) = (BTreeSet::new(), vec![from.to_owned()]);
-    while let Some(file) = next.pop() {
-        for used in graph.get(&file).into_iter().flatten() {
-            if reached.insert(used.clone()) {
-                next.push(used.clone());
-            }
-        }
-    }
-    reached
-}
-
-/// All rooms below a folder.
-fn rooms(folder: &str) -> Vec<Room> {
-    let mut rooms = Vec::new();
-    collect(&binary::workspace().join(folder), folder, &[], &mut rooms);
-    rooms
-}
-
-/// Notes the room that a folder is, and those in it. Answers with the texts in it, each with its path
-/// below the folder.
-fn collect(
-    folder: &Path,
-    name: &str,
-    module: &[&str],
-    rooms: &mut Vec<Room>,
-) -> Vec<(Name, String)> {
-    let mut paths: Vec<_> =
-        fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
-    paths.sort();
-    let mut files: BTreeMap<String, Vec<(Name, String)>> = BTreeMap::new();
-    let mut opens = None;
-    let beside = folder.with_extension("rs");
-    if beside.exists() {
-        opens = Some(fs::read_to_string(beside).unwrap());
-    }
-    for path in paths {
+/// Adds the folder at `path` and its subfolders to `folders`, and returns all sources in it.
+fn collect(path: &Path, name: &str, module: &[&str], folders: &mut Vec<Folder>) -> Sources {
+    let mut files: BTreeMap<String, Sources> = BTreeMap::new();
+    let mut parent = fs::read_to_string(path.with_extension("rs")).ok();
+    for entry in fs::read_dir(path).unwrap() {
+        let path = entry.unwrap().path();
         let stem = path.file_stem().unwrap().to_str().unwrap();
         if path.is_dir() {
-            let below = [module, &[stem]].concat();
-            let texts = collect(&path, &format!("{name}/{stem}"), &below, rooms);
-            files.entry(stem.to_owned()).or_default().extend(texts);
+            let module = [module, &[stem]].concat();
+            let sources = collect(&path, &format!("{name}/{stem}"), &module, folders);
+            files.entry(stem.to_owned()).or_default().extend(sources);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let text = fs::read_to_string(&path).unwrap();
             match stem {
-                "mod" => opens = Some(text),
+                "lib" | "mod" => parent = Some(text),
                 _ => files.entry(stem.to_owned()).or_default().push((Vec::new(), text)),
             }
         }
     }
-    let below = |(file, texts): (&String, &Vec<(Name, String)>)| {
-        let file = file.clone();
-        let texts = texts.clone().into_iter();
-        texts
-            .map(move |(below, text)| ([vec![file.clone()], below].concat(), text))
-            .collect::<Vec<_>>()
-    };
-    let mut all: Vec<_> = files.iter().flat_map(below).collect();
-    if let Some(opens) = opens.filter(|_| !module.is_empty()) {
-        rooms.push(Room::new(name, module, &opens, files));
-        all.push((Vec::new(), opens));
+    let mut all = Sources::new();
+    for (file, sources) in &files {
+        let below = |path: &Name| [std::slice::from_ref(file), path].concat();
+        all.extend(sources.iter().map(|(path, text)| (below(path), text.clone())));
+    }
+    if let Some(parent) = parent {
+        folders.push(Folder::new(name, module, &parent, files));
+        all.push((Vec::new(), parent));
     }
     all
 }

@@ -111,11 +111,11 @@ fn skip_spaces(text: &mut Text<'_>) {
     while text.next_if(|c| c.is_whitespace()).is_some() {}
 }
 
-/// The text without what only tests compile. The sources are formatted, so an item ends with its first
+/// The text without comments and without what only tests compile. The sources are formatted, so an item ends with its first
 /// line, or with the first bracket that closes as far to the right as the item begins.
-pub(super) fn without_tests(text: &str) -> String {
+pub(super) fn production_code(text: &str) -> String {
     let mut kept = Vec::new();
-    let mut lines = text.lines();
+    let mut lines = text.lines().map(|line| line.split("//").next().unwrap_or_default().trim_end());
     while let Some(line) = lines.next() {
         if line.trim() != "#[cfg(test)]" {
             kept.push(line);

@@ -1,0 +1,109 @@
+//! Rules for the manifests whose violation would still compile.
+
+use std::fs;
+
+use peerage_tests::binary;
+use toml::{Table, Value};
+
+/// The crates that may appear in the manifests below `proto`, besides those of the workspace. A
+/// new one must do no I/O and read no clock.
+const IO_FREE: &[&str] = &[
+    "bytes",
+    "chacha20poly1305",
+    "data-encoding",
+    "ed25519-dalek",
+    "hpke",
+    "humantime",
+    "rand",
+    "regex-lite",
+    "ring",
+    "rmp-serde",
+    "schemars",
+    "serde",
+    "serde-saphyr",
+    "serde_bytes",
+    "serde_json",
+    "sha2",
+    "strsim",
+    "thiserror",
+    "toml",
+    "totp-rs",
+    "unicode-normalization",
+    "wildmatch",
+    "zeroize",
+];
+
+/// A member of the workspace.
+pub(super) struct Crate {
+    /// Its folder, relative to the workspace.
+    pub(super) folder: String,
+    name: String,
+    dependencies: Vec<String>,
+}
+
+/// Returns the members of the workspace, in the order of its manifest.
+pub(super) fn crates() -> Vec<Crate> {
+    let read = |folder: &Value| {
+        let folder = folder.as_str().unwrap().to_owned();
+        let manifest = manifest(&folder);
+        let dependencies = manifest.get("dependencies").and_then(Value::as_table);
+        Crate {
+            name: manifest["package"]["name"].as_str().unwrap().to_owned(),
+            dependencies: dependencies.into_iter().flat_map(Table::keys).cloned().collect(),
+            folder,
+        }
+    };
+    manifest("")["workspace"]["members"].as_array().unwrap().iter().map(read).collect()
+}
+
+fn manifest(folder: &str) -> Table {
+    let path = binary::workspace().join(folder).join("Cargo.toml");
+    fs::read_to_string(path).unwrap().parse().unwrap()
+}
+
+fn is_ours(dependency: &str) -> bool {
+    dependency.starts_with("peerage")
+}
+
+#[test]
+fn crates_depend_only_on_members_listed_before_them() {
+    let crates = crates();
+    for (index, member) in crates.iter().enumerate() {
+        for dependency in member.dependencies.iter().filter(|name| is_ours(name)) {
+            let is_below = crates[..index].iter().any(|lower| lower.name == *dependency);
+            assert!(is_below, "{} depends on {dependency}, a higher layer", member.name);
+        }
+    }
+}
+
+#[test]
+fn cli_depends_only_on_the_api_types() {
+    let cli = crates().into_iter().find(|member| member.name == "peerage-cli").unwrap();
+    let ours: Vec<_> = cli.dependencies.iter().filter(|name| is_ours(name)).collect();
+    assert_eq!(ours, ["peerage-api"]);
+}
+
+#[test]
+fn proto_crates_depend_on_no_io_library() {
+    for member in crates().iter().filter(|member| member.folder.starts_with("proto")) {
+        for dependency in member.dependencies.iter().filter(|name| !is_ours(name)) {
+            assert!(IO_FREE.contains(&dependency.as_str()), "{}: {dependency}", member.name);
+        }
+    }
+}
+
+/// A profile override names one package, so a new crate would silently be optimized for size.
+#[test]
+fn dist_profile_optimizes_every_proto_crate_for_speed() {
+    let overrides = &manifest("")["profile"]["dist"]["package"];
+    for member in crates().iter().filter(|member| member.folder.starts_with("proto/")) {
+        let level = overrides.get(&member.name).map(|settings| &settings["opt-level"]);
+        assert_eq!(level, Some(&Value::Integer(3)), "{}", member.name);
+    }
+}
+
+#[test]
+fn every_member_is_a_default_member() {
+    let workspace = &manifest("")["workspace"];
+    assert_eq!(workspace["default-members"], workspace["members"]);
+}
