@@ -2,6 +2,8 @@
 //! with its fields as one line of text, since `journalctl` shows no other field, and is told how
 //! grave it is in the way of sd-daemon(3).
 
+mod aliases;
+
 use std::fmt::{self, Display};
 use std::io::{self, IsTerminal};
 
@@ -69,7 +71,7 @@ fn targets(filter: &str) -> Result<Targets, FilterError> {
             return Err(FilterError::NoLevel(word.to_owned()));
         }
     }
-    Ok(filter.parse()?)
+    Ok(aliases::expand(filter).parse()?)
 }
 
 /// Whether stderr leads to systemd's journal.
@@ -153,6 +155,29 @@ mod tests {
         }
         for wrong in ["inof", "loud,peerage=debug", "info,warm", "peerage=loud"] {
             assert!(targets(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn filter_with_a_public_module_path_matches_the_crate_behind_it() {
+        for (filter, target, is_enabled) in [
+            ("info,peerage::mesh=debug", "peerage_mesh::pool", true),
+            ("info,peerage::mesh=debug", "peerage_node::membership", false),
+            ("info,peerage::hands::serving=debug", "peerage_helper::serving", true),
+            ("info,peerage::hands::serving=debug", "peerage_helper::dns", false),
+            ("info,peerage::node=debug", "peerage_node::node::disk", true),
+            ("info,peerage::node=debug", "peerage_node::replica", false),
+            ("info,peerage::daemon=debug", "peerage::daemon::signals", true),
+            ("info,peerage_mesh=debug", "peerage_mesh::pool", true),
+            ("warn,peerage=debug", "peerage_server::http", true),
+            ("debug,peerage::replica=warn", "peerage_node::replica::sync", false),
+            // A target is a prefix, and the longest one wins.
+            ("info,peerage::me=debug", "peerage_node::membership", true),
+            ("peerage::mesh=warn,peerage::=debug", "peerage_mesh", false),
+            ("peerage::mesh=warn,peerage::=debug", "peerage_store", true),
+        ] {
+            let enabled = targets(filter).unwrap().would_enable(target, &Level::DEBUG);
+            assert_eq!(enabled, is_enabled, "{filter}: {target}");
         }
     }
 

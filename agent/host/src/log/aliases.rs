@@ -1,0 +1,55 @@
+//! Lets log filters name modules by their public paths, such as `peerage::mesh`.
+//!
+//! The target of a log event is its module path in the internal crate that emits it, such as
+//! `peerage_mesh::pool`.
+
+/// Each module that `peerage` re-exports, and its path in the internal crate.
+const ALIASES: &[(&str, &str)] = &[
+    ("peerage::access", "peerage_services::access"),
+    ("peerage::acme", "peerage_services::acme"),
+    ("peerage::admission", "peerage_node::admission"),
+    ("peerage::api", "peerage_server::api"),
+    ("peerage::apply", "peerage_services::apply"),
+    ("peerage::backup", "peerage_node::backup"),
+    ("peerage::certs", "peerage_services::certs"),
+    ("peerage::challenges", "peerage_services::challenges"),
+    ("peerage::cli", "peerage_cli"),
+    ("peerage::door", "peerage_node::door"),
+    ("peerage::engines", "peerage_engines"),
+    ("peerage::feed", "peerage_node::feed"),
+    ("peerage::guests", "peerage_services::guests"),
+    ("peerage::guide", "peerage_guide"),
+    ("peerage::hands", "peerage_helper"),
+    ("peerage::host", "peerage_host"),
+    ("peerage::http", "peerage_server::http"),
+    ("peerage::membership", "peerage_node::membership"),
+    ("peerage::mesh", "peerage_mesh"),
+    ("peerage::monitoring", "peerage_server::monitoring"),
+    ("peerage::node", "peerage_node::node"),
+    ("peerage::notices", "peerage_node::notices"),
+    ("peerage::outside", "peerage_services::outside"),
+    ("peerage::repeats", "peerage_base::repeats"),
+    ("peerage::replica", "peerage_node::replica"),
+    ("peerage::resolver", "peerage_base::resolver"),
+    ("peerage::store", "peerage_store"),
+    ("peerage::web", "peerage_web"),
+];
+
+/// Returns the filter with an equivalent directive added for each one that names a public path.
+pub(super) fn expand(filter: &str) -> String {
+    let directives = filter.split(',').filter_map(|it| Some(it.split_at(it.find(['[', '='])?)));
+    let mut public: Vec<_> = directives.filter(|(path, _)| path.starts_with("peerage:")).collect();
+    // Of two directives with the same target the later wins, so the more specific one goes last.
+    public.sort_by_key(|(path, _)| path.len());
+    let mut expanded = filter.to_owned();
+    for (path, level) in public {
+        for (alias, internal) in ALIASES {
+            // A target matches by prefix, so it may end inside a module's name.
+            if let Some(below) = path.strip_prefix(alias).or(alias.starts_with(path).then_some(""))
+            {
+                expanded += &format!(",{internal}{below}{level}");
+            }
+        }
+    }
+    expanded
+}
