@@ -85,15 +85,25 @@ impl Client {
         &self,
         operation: &O,
     ) -> Result<Output<O>, ApiError> {
-        if let Some(file) = &self.file {
-            let fields = serde_json::to_value(operation).map_err(|error| unfit(&error))?;
-            let answer = (self.backups()?.ask)(file, Outline::of::<O>(), fields)?;
-            return serde_json::from_value(answer).map_err(|error| not_understood(&error));
-        }
-        let request = self.request(operation)?;
-        let (answer, agent) = self.answer(request, operation.patience()).await?;
-        let body = whole(answer.into_body(), &agent).await?;
+        let fields = serde_json::to_value(operation);
+        let body = self.call_untyped(fields, Outline::of::<O>(), operation.patience()).await?;
         serde_json::from_slice(&body).map_err(|error| not_understood(&error))
+    }
+
+    /// Returns the answer as JSON. It is not generic, so it is compiled once for all operations.
+    async fn call_untyped(
+        &self,
+        fields: serde_json::Result<Value>,
+        outline: Outline,
+        patience: Duration,
+    ) -> Result<Bytes, ApiError> {
+        let fields = fields.map_err(|error| unfit(&error))?;
+        if let Some(file) = &self.file {
+            return Ok((self.backups()?.ask)(file, outline, fields)?.to_string().into());
+        }
+        let request = request(fields, outline, self.node.as_deref())?;
+        let (answer, agent) = self.answer(request, patience).await?;
+        whole(answer.into_body(), &agent).await
     }
 
     /// Asks for a file, and gives each piece of it to `keep`.
