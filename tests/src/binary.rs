@@ -5,8 +5,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use crate::skip::skipped;
-
 /// The variable that names a binary to test instead of building one.
 const OVERRIDE: &str = "PEERAGE_BIN";
 
@@ -25,13 +23,9 @@ pub fn peerage() -> &'static Path {
     })
 }
 
-/// The path of an older version's binary; `None`, after a word on that, where none is named.
+/// The path of an older version's binary, if `PEERAGE_OLD_BIN` names one.
 pub fn old() -> Option<PathBuf> {
-    let path = env::var_os(OLD).filter(|path| !path.is_empty());
-    if path.is_none() {
-        skipped(&format!("two versions side by side: {OLD} is not set, as .ci/run sets it"));
-    }
-    path.map(PathBuf::from)
+    env::var_os(OLD).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
 /// The top folder of the workspace.
@@ -49,7 +43,8 @@ fn built() -> PathBuf {
     let target = folder.parent().expect("a profile's folder lies in the target folder");
     // With the features of `cargo test --workspace`, which has built just this binary already.
     let of: &[&str] = match profile {
-        "dev" => &["--workspace", "--test", "binary"],
+        "dev" if cfg!(feature = "system") => &["--features", "system"],
+        "dev" => &[],
         _ => &["--package", "peerage"],
     };
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));

@@ -23,7 +23,8 @@ use url::{ParseError, Url};
 
 use crate::agent::die_with_parent;
 use crate::patience::{SOON, eventually};
-use crate::{Agent, Ran, binary, skipped};
+use crate::skip::missing;
+use crate::{Agent, Ran, binary, require_programs};
 
 /// One browser at a time.
 static TURN: Mutex<()> = Mutex::new(());
@@ -94,22 +95,21 @@ impl WebDriverCompatibleCommand for OfChromium {
 }
 
 impl Browser {
-    /// A browser before this agent's first page, signed in by a link of the agent's host; `None` where
-    /// there is no Chromium, which is said.
+    /// A browser before this agent's first page, signed in by a link of the agent's host.
     ///
     /// # Panics
     /// It does not start, or the agent lets nobody in.
-    pub fn before(agent: &Agent) -> Option<Self> {
-        let mut browser = Self::start()?;
+    pub fn before(agent: &Agent) -> Self {
+        let mut browser = Self::start();
         browser.sign_in(agent);
-        Some(browser)
+        browser
     }
 
     /// A browser without a page.
     ///
     /// # Panics
     /// It does not start.
-    pub fn start() -> Option<Self> {
+    pub fn start() -> Self {
         Self::launch(None)
     }
 
@@ -117,7 +117,7 @@ impl Browser {
     ///
     /// # Panics
     /// It does not start.
-    pub fn trusting(roots: &[&str]) -> Option<Self> {
+    pub fn trusting(roots: &[&str]) -> Self {
         let home = tempfile::tempdir().expect("a folder can be made");
         let store = home.path().join(".pki/nssdb");
         fs::create_dir_all(&store).expect("the folder can be written");
@@ -126,10 +126,8 @@ impl Browser {
             command.args(["-d", &format!("sql:{}", store.display())]);
             command
         };
-        if certutil().args(["-N", "--empty-password"]).status().is_err() {
-            skipped("no certutil here (package libnss3-tools) to make a browser trust a root");
-            return None;
-        }
+        require_programs(&["certutil"]);
+        Ran::run(certutil().args(["-N", "--empty-password"]), "").exits(0);
         for (index, root) in roots.iter().enumerate() {
             Ran::run(
                 certutil().args(["-A", "-a", "-t", "C,,", "-n", &format!("root-{index}")]),
@@ -141,18 +139,14 @@ impl Browser {
     }
 
     /// Without a home of its own it takes any certificate.
-    fn launch(home: Option<TempDir>) -> Option<Self> {
+    fn launch(home: Option<TempDir>) -> Self {
+        require_programs(&["chromedriver"]);
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let mut driver = Command::new("chromedriver");
         driver.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null());
         driver.envs(home.iter().map(|home| ("HOME", home.path())));
         die_with_parent(&mut driver);
-        let Ok(mut driver) = driver.spawn() else {
-            skipped(
-                "no browser here (packages chromium and chromium-driver) to look at pages with",
-            );
-            return None;
-        };
+        let mut driver = driver.spawn().expect("the driver starts");
         let said = BufReader::new(driver.stdout.take().expect("it is piped")).lines();
         let port = said.map_while(Result::ok).find_map(|line| {
             let port = line.split_once("successfully on port ")?.1;
@@ -188,7 +182,7 @@ impl Browser {
             builder.capabilities(wishes).connect(&format!("http://127.0.0.1:{port}")).await
         };
         let client = runtime.block_on(connecting).expect("the browser starts");
-        Some(Self { runtime, client, driver, origin: String::new(), _home: home, _turn: turn })
+        Self { runtime, client, driver, origin: String::new(), _home: home, _turn: turn }
     }
 
     /// Opens a sign-in link of the agent's host, and signs in by it.
@@ -405,12 +399,14 @@ impl Browser {
     }
 
     /// What axe-core finds wrong for people who use a page by other means than their eyes and a mouse:
-    /// its serious and critical findings; `None` where axe-core is not here.
+    /// its serious and critical findings.
     ///
     /// # Panics
-    /// The file cannot be read.
-    pub fn barriers(&self) -> Option<Vec<String>> {
-        let file = std::env::var_os("PEERAGE_AXE")?;
+    /// `PEERAGE_AXE` is not set, or the file cannot be read.
+    pub fn barriers(&self) -> Vec<String> {
+        let file = std::env::var_os("PEERAGE_AXE");
+        let file =
+            file.unwrap_or_else(|| missing("PEERAGE_AXE, the path of axe-core's axe.min.js"));
         let axe = fs::read_to_string(file).expect("PEERAGE_AXE names axe.min.js");
         self.run(&axe);
         let script = "const done = arguments[arguments.length - 1];
@@ -421,7 +417,7 @@ impl Browser {
         let found = self.runtime.block_on(self.client.execute_async(script, Vec::new()));
         let found = found.expect("axe-core runs");
         let found = found.as_array().cloned().unwrap_or_default();
-        Some(found.iter().map(|found| found.as_str().unwrap_or_default().to_owned()).collect())
+        found.iter().map(|found| found.as_str().unwrap_or_default().to_owned()).collect()
     }
 }
 

@@ -5,17 +5,20 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::agent::Agent;
+use crate::skip::missing;
 
 /// The library that shifts a process's clock.
 const LIBRARY: &str = "libfaketime.so.1";
 
-/// What a test says that it skips for want of the library.
-pub const MISSING: &str = "no libfaketime.so.1 here (package faketime) to shift a clock with";
-
-/// Where the dynamic linker finds the clock-shifting library.
-pub fn library() -> Option<String> {
-    let found = Command::new("find").args(["/usr/lib", "-name", LIBRARY]).output().ok()?;
-    String::from_utf8(found.stdout).ok()?.lines().next().map(str::to_owned)
+/// Returns the path of the library.
+///
+/// # Panics
+/// When it is not installed.
+pub fn library() -> String {
+    let found = Command::new("find").args(["/usr/lib", "-name", LIBRARY]).output();
+    let found = found.expect("find runs").stdout;
+    let path = String::from_utf8_lossy(&found).lines().next().map(str::to_owned);
+    path.unwrap_or_else(|| missing("libfaketime.so.1 (package faketime)"))
 }
 
 impl Agent {

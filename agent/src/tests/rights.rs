@@ -1,16 +1,13 @@
 //! Who may do what: every operation of the table, asked for by every kind of caller, on the socket,
 //! over HTTPS and through another node.
 
-use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use peerage_proto::access::{Resource, Verb};
-use peerage_proto::api::settings::SetFields;
 use peerage_proto::api::{Kind, Operation, Shape, operations};
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
-use serde_json::json;
 
 use super::agent::Agent;
 use super::example::{Examples, example};
@@ -214,7 +211,12 @@ fn kind<O: Operation>() -> Kind {
 }
 
 #[tokio::test]
-async fn the_truth_table_holds_on_the_socket_over_https_and_through_another_node() {
+async fn the_truth_table_holds_over_https_and_through_another_node() {
+    check_truth_table(false).await;
+}
+
+/// Asks for every operation as every kind of caller. Acting as another local user needs root.
+async fn check_truth_table(with_local_user: bool) {
     let (first, second) = Agent::pair().await;
     for words in [
         "user add ada",
@@ -279,7 +281,7 @@ async fn the_truth_table_holds_on_the_socket_over_https_and_through_another_node
             expect(*who, &first.ask_with(&line, header, body).await, "through pve-1");
             asked += 2;
         }
-        if rustix::process::geteuid().is_root() {
+        if with_local_user {
             let line = format!("{method} /api/v1/{path}");
             expect(Who::Other, &as_nobody(&first.socket, &line, body).await, "on the socket");
             let line = format!("{method} /api/v1/nodes/pve-2/{path}");
@@ -309,111 +311,12 @@ async fn a_backup_is_for_those_who_may_see_all_of_it_and_its_keys_are_for_root()
     assert!(barred.status == 403 && barred.body.contains("settings.audit"), "{barred:?}");
 }
 
-#[tokio::test]
-async fn a_member_of_the_group_writes_and_is_told_as_the_one_who_did() {
-    if !rustix::process::geteuid().is_root() {
-        return; // Only root can become someone else.
-    }
-    let (_folder, groups) = groups_file(&format!("peerage:x:{NOBODY}:\n"));
-    let agent = Agent::start_for(groups).await;
-    let created = as_nobody(&agent.socket, "POST /api/v1/create", r#"{"name": "lab"}"#).await;
-    assert_eq!(created.status, 200, "{created:?}");
-    as_nobody(&agent.socket, "PATCH /api/v1/settings/a", r#"{"set": {"x": 1}}"#).await;
-    let history = agent.ask("GET /api/v1/history/a", "").await.json();
-    let actor = history[0]["actor"].as_str().unwrap();
-    assert!(actor == "nobody" || actor == "uid 65534", "{history}");
-}
-
-/// A connection once kept the policy of the time at which it was made, for as long as it was open.
-#[tokio::test]
-async fn who_is_taken_out_of_the_group_may_do_no_more_from_the_next_call_on() {
-    if !rustix::process::geteuid().is_root() {
-        return; // Only root can become someone else.
-    }
-    let (_folder, groups) = groups_file("peerage:x:64999:\n");
-    let agent = Agent::start_for(groups.clone()).await;
-    agent.do_it("create lab").await;
-    let mut open = connection_of_nobody(&agent.socket).await;
-    for (id, status) in [(64_999, 403), (NOBODY, 200), (64_998, 403)] {
-        std::fs::write(&groups, format!("peerage:x:{id}:\n")).unwrap();
-        let line = "PATCH /api/v1/settings/a";
-        let (told, back) = tokio::task::spawn_blocking(move || {
-            let told = on_open(&mut open, line, r#"{"set": {"x": 1}}"#);
-            (told, open)
-        })
-        .await
-        .unwrap();
-        open = back;
-        assert_eq!(told, status, "group {id}");
-    }
-}
-
-#[tokio::test]
-async fn a_list_and_a_stream_show_what_their_reader_may_see() {
-    if !rustix::process::geteuid().is_root() {
-        return; // Only root can become someone else.
-    }
-    let agent = Agent::start().await;
-    agent.do_it("create lab").await;
-    agent.do_it("grant remove default:others").await;
-    agent.do_it("grant add --to local:others --role Auditor --path /settings/storages").await;
-    let from = agent.node.changes().latest();
-    for path in ["dns", "storages/nas1", "storages/nas2", "zone"] {
-        let set = [("x".to_owned(), json!(1))].into();
-        agent.ask_inside(SetFields { path: path.into(), set, ..SetFields::default() }).await;
-    }
-    let paths = |reply: &Reply| -> Vec<String> {
-        let list = reply.json().as_array().unwrap().clone();
-        list.iter().map(|document| document["path"].as_str().unwrap().to_owned()).collect()
-    };
-    let all = agent.ask("GET /api/v1/settings", "").await;
-    assert_eq!(paths(&all), ["dns", "storages/nas1", "storages/nas2", "zone"]);
-    let seen = as_nobody(&agent.socket, "GET /api/v1/settings", "").await;
-    assert_eq!(paths(&seen), ["storages/nas1", "storages/nas2"]);
-    for (line, status) in [
-        ("GET /api/v1/settings/storages/nas1", 200),
-        ("GET /api/v1/settings/dns", 403),
-        ("GET /api/v1/status", 403),
-        ("PATCH /api/v1/settings/storages/nas1", 403),
-    ] {
-        let reply = as_nobody(&agent.socket, line, "").await;
-        assert_eq!(reply.status, status, "{line}: {reply:?}");
-    }
-    let members = as_nobody(&agent.socket, "GET /api/v1/members", "").await;
-    assert_eq!(members.body, "[]\n", "an auditor of other paths sees no member");
-
-    let mut stream = connection_of_nobody(&agent.socket).await;
-    let watch = request("GET /api/v1/watch", &[&format!("last-event-id: {from}")], "");
-    let told = tokio::task::spawn_blocking(move || {
-        stream.write_all(&watch).unwrap();
-        let (mut text, mut piece) = (String::new(), [0; 4096]);
-        while !text.contains("storages/nas2") {
-            let length = stream.read(&mut piece).unwrap();
-            assert!(length > 0, "{text}");
-            text.push_str(&String::from_utf8_lossy(&piece[..length]));
-        }
-        text
-    })
-    .await
-    .unwrap();
-    assert!(told.contains("storages/nas1") && !told.contains("dns"), "{told}");
-    // The reader's place also moves past the events that the reader is not shown.
-    assert!(told.matches("\nid: ").count() > told.matches("\ndata: ").count(), "{told}");
-}
-
 /// Each verb that an operation takes is one that people can grant.
 #[test]
 fn what_operations_take_can_be_granted() {
     for (_, path, verb, _) in TAKES {
         assert!(verb.parse::<Verb>().is_ok(), "{path}");
     }
-}
-
-fn groups_file(text: &str) -> (tempfile::TempDir, PathBuf) {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("group");
-    std::fs::write(&file, text).unwrap();
-    (folder, file)
 }
 
 /// A path with a word in place of each field.
@@ -432,6 +335,7 @@ async fn as_nobody(socket: &Path, line: &str, body: &str) -> Reply {
 
 /// A connection that a user without rights on this host has made.
 async fn connection_of_nobody(socket: &Path) -> UnixStream {
+    assert!(rustix::process::geteuid().is_root(), "this test needs root");
     let socket = socket.to_owned();
     let connect = move || {
         // A thread of its own, since only the thread that connects becomes someone else.
@@ -449,18 +353,124 @@ async fn connection_of_nobody(socket: &Path) -> UnixStream {
     stream
 }
 
-/// Sends a request on a connection that stays open; the answer's status.
-fn on_open(stream: &mut UnixStream, line: &str, body: &str) -> u16 {
-    let length = body.len();
-    let text = format!("{line} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}");
-    stream.write_all(text.as_bytes()).unwrap();
-    let (mut answer, mut byte) = (String::new(), [0]);
-    while !answer.ends_with("\r\n\r\n") {
-        stream.read_exact(&mut byte).unwrap();
-        answer.push(byte[0].into());
+#[cfg(feature = "system")]
+mod system {
+    use std::io::{Read as _, Write as _};
+    use std::path::PathBuf;
+
+    use peerage_proto::api::settings::SetFields;
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_truth_table_holds_on_the_socket_over_https_and_through_another_node() {
+        check_truth_table(true).await;
     }
-    let length = answer.lines().find_map(|line| line.strip_prefix("content-length: "));
-    let mut body = vec![0; length.expect("its length").parse().unwrap()];
-    stream.read_exact(&mut body).unwrap();
-    answer.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap()
+
+    #[tokio::test]
+    async fn a_member_of_the_group_writes_and_is_told_as_the_one_who_did() {
+        let (_folder, groups) = groups_file(&format!("peerage:x:{NOBODY}:\n"));
+        let agent = Agent::start_for(groups).await;
+        let created = as_nobody(&agent.socket, "POST /api/v1/create", r#"{"name": "lab"}"#).await;
+        assert_eq!(created.status, 200, "{created:?}");
+        as_nobody(&agent.socket, "PATCH /api/v1/settings/a", r#"{"set": {"x": 1}}"#).await;
+        let history = agent.ask("GET /api/v1/history/a", "").await.json();
+        let actor = history[0]["actor"].as_str().unwrap();
+        assert!(actor == "nobody" || actor == "uid 65534", "{history}");
+    }
+
+    /// A connection once kept the policy of the time at which it was made, for as long as it was open.
+    #[tokio::test]
+    async fn who_is_taken_out_of_the_group_may_do_no_more_from_the_next_call_on() {
+        let (_folder, groups) = groups_file("peerage:x:64999:\n");
+        let agent = Agent::start_for(groups.clone()).await;
+        agent.do_it("create lab").await;
+        let mut open = connection_of_nobody(&agent.socket).await;
+        for (id, status) in [(64_999, 403), (NOBODY, 200), (64_998, 403)] {
+            std::fs::write(&groups, format!("peerage:x:{id}:\n")).unwrap();
+            let line = "PATCH /api/v1/settings/a";
+            let (told, back) = tokio::task::spawn_blocking(move || {
+                let told = on_open(&mut open, line, r#"{"set": {"x": 1}}"#);
+                (told, open)
+            })
+            .await
+            .unwrap();
+            open = back;
+            assert_eq!(told, status, "group {id}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_list_and_a_stream_show_what_their_reader_may_see() {
+        let agent = Agent::start().await;
+        agent.do_it("create lab").await;
+        agent.do_it("grant remove default:others").await;
+        agent.do_it("grant add --to local:others --role Auditor --path /settings/storages").await;
+        let from = agent.node.changes().latest();
+        for path in ["dns", "storages/nas1", "storages/nas2", "zone"] {
+            let set = [("x".to_owned(), json!(1))].into();
+            agent.ask_inside(SetFields { path: path.into(), set, ..SetFields::default() }).await;
+        }
+        let paths = |reply: &Reply| -> Vec<String> {
+            let list = reply.json().as_array().unwrap().clone();
+            list.iter().map(|document| document["path"].as_str().unwrap().to_owned()).collect()
+        };
+        let all = agent.ask("GET /api/v1/settings", "").await;
+        assert_eq!(paths(&all), ["dns", "storages/nas1", "storages/nas2", "zone"]);
+        let seen = as_nobody(&agent.socket, "GET /api/v1/settings", "").await;
+        assert_eq!(paths(&seen), ["storages/nas1", "storages/nas2"]);
+        for (line, status) in [
+            ("GET /api/v1/settings/storages/nas1", 200),
+            ("GET /api/v1/settings/dns", 403),
+            ("GET /api/v1/status", 403),
+            ("PATCH /api/v1/settings/storages/nas1", 403),
+        ] {
+            let reply = as_nobody(&agent.socket, line, "").await;
+            assert_eq!(reply.status, status, "{line}: {reply:?}");
+        }
+        let members = as_nobody(&agent.socket, "GET /api/v1/members", "").await;
+        assert_eq!(members.body, "[]\n", "an auditor of other paths sees no member");
+
+        let mut stream = connection_of_nobody(&agent.socket).await;
+        let watch = request("GET /api/v1/watch", &[&format!("last-event-id: {from}")], "");
+        let told = tokio::task::spawn_blocking(move || {
+            stream.write_all(&watch).unwrap();
+            let (mut text, mut piece) = (String::new(), [0; 4096]);
+            while !text.contains("storages/nas2") {
+                let length = stream.read(&mut piece).unwrap();
+                assert!(length > 0, "{text}");
+                text.push_str(&String::from_utf8_lossy(&piece[..length]));
+            }
+            text
+        })
+        .await
+        .unwrap();
+        assert!(told.contains("storages/nas1") && !told.contains("dns"), "{told}");
+        // The reader's place also moves past the events that the reader is not shown.
+        assert!(told.matches("\nid: ").count() > told.matches("\ndata: ").count(), "{told}");
+    }
+
+    fn groups_file(text: &str) -> (tempfile::TempDir, PathBuf) {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("group");
+        std::fs::write(&file, text).unwrap();
+        (folder, file)
+    }
+
+    /// Sends a request on a connection that stays open; the answer's status.
+    fn on_open(stream: &mut UnixStream, line: &str, body: &str) -> u16 {
+        let length = body.len();
+        let text = format!("{line} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}");
+        stream.write_all(text.as_bytes()).unwrap();
+        let (mut answer, mut byte) = (String::new(), [0]);
+        while !answer.ends_with("\r\n\r\n") {
+            stream.read_exact(&mut byte).unwrap();
+            answer.push(byte[0].into());
+        }
+        let length = answer.lines().find_map(|line| line.strip_prefix("content-length: "));
+        let mut body = vec![0; length.expect("its length").parse().unwrap()];
+        stream.read_exact(&mut body).unwrap();
+        answer.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap()
+    }
 }

@@ -7,10 +7,10 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::agent::Agent;
-use super::{DEADLINE, reply, request};
+use super::{reply, request};
 
 /// Another host of the same network, as far as the agent can tell.
 const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
@@ -120,16 +120,6 @@ async fn one_network_that_stalls_on_hundreds_of_connections_holds_up_nobody_else
 }
 
 #[tokio::test]
-async fn a_head_of_a_request_that_does_not_end_is_not_waited_for() {
-    let agent = Agent::start().await;
-    let mut stream = agent.connect().await;
-    stream.write_all(b"GET / HTTP/1.1\r\nhost: x\r\nx-slow: ").await.unwrap();
-    let mut answer = Vec::new();
-    let ended = timeout(DEADLINE, stream.read_to_end(&mut answer)).await;
-    assert!(ended.is_ok(), "the agent ends the connection by itself");
-}
-
-#[tokio::test]
 async fn thousands_of_wrong_passwords_cost_little_and_lock_nobody_out_elsewhere() {
     let agent = Agent::founder().await;
     let add = "user add ada --password-stdin";
@@ -166,4 +156,22 @@ async fn thousands_of_wrong_passwords_cost_little_and_lock_nobody_out_elsewhere(
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer).await;
     assert_eq!(reply(&answer).status, 303);
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use tokio::time::timeout;
+
+    use super::super::DEADLINE;
+    use super::*;
+
+    #[tokio::test]
+    async fn a_head_of_a_request_that_does_not_end_is_not_waited_for() {
+        let agent = Agent::start().await;
+        let mut stream = agent.connect().await;
+        stream.write_all(b"GET / HTTP/1.1\r\nhost: x\r\nx-slow: ").await.unwrap();
+        let mut answer = Vec::new();
+        let ended = timeout(DEADLINE, stream.read_to_end(&mut answer)).await;
+        assert!(ended.is_ok(), "the agent ends the connection by itself");
+    }
 }

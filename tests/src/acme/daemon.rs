@@ -1,6 +1,5 @@
 //! A server of another project, as a process on a host of a lab.
 
-use std::env;
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
@@ -12,7 +11,7 @@ use rustix::process::Signal;
 use crate::agent::exit_of;
 use crate::netlab::Namespace;
 use crate::patience::{LATER, SOON};
-use crate::{eventually, process, skipped};
+use crate::{eventually, process};
 
 /// A server that runs. It ends with this value, or with the thread that started it.
 #[derive(Debug)]
@@ -55,14 +54,6 @@ impl Drop for Daemon {
             let _ = self.0.wait();
         }
     }
-}
-
-/// Whether these programs are in `PATH`. If one is not, the test is said to be skipped.
-pub fn are_installed(programs: &[&str]) -> bool {
-    let path = env::var_os("PATH").unwrap_or_default();
-    let is_missing = |name: &&&str| !env::split_paths(&path).any(|dir| dir.join(name).exists());
-    let missing = programs.iter().find(is_missing);
-    missing.inspect(|name| skipped(&format!("no {name} here: install its package"))).is_none()
 }
 
 /// A temporary folder that holds these files.

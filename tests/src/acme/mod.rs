@@ -18,7 +18,6 @@ mod tls;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 pub use challtestsrv::MockDns;
-pub use daemon::are_installed;
 pub use front::{Call, Front, Logged, Manners, Mishap, Trap};
 pub use http::Message;
 pub use knot::Knot;

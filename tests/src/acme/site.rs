@@ -9,12 +9,13 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::challtestsrv::MockDns;
-use super::daemon::{are_installed, folder_with};
+use super::daemon::folder_with;
 use super::front::{Front, Manners};
 use super::knot::Knot;
 use super::pebble::{Pebble, Policy};
 use super::tls::Issued;
 use crate::hands::{Hands, Host};
+use crate::skip::require_programs;
 use crate::{Fleet, Lab, Layout, Ran};
 
 /// What is special about a site.
@@ -57,9 +58,8 @@ impl Site {
     pub fn with(nodes: usize, setup: Setup) -> Option<Self> {
         let for_dns: &[_] =
             if setup.has_knot { &["knotd", "kdig"] } else { &["pebble-challtestsrv"] };
-        if !are_installed(&["pebble", "setpriv"]) || !are_installed(for_dns) {
-            return None;
-        }
+        require_programs(&["pebble", "setpriv"]);
+        require_programs(for_dns);
         let (lab, mount_point) = (Lab::built(Layout::of(nodes + 1))?, folder_with(&[]));
         let (host, address) = (lab.host(nodes), lab.addresses(nodes)[0]);
         let pebble = Pebble::start(host, address, setup.policy);

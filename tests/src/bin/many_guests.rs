@@ -81,7 +81,8 @@ fn large(nodes: usize) {
         "| memory of the agent that answered, more than before | {:.1} MB |",
         (rss_bytes(fleet[0].pid()) - before) / 1e6
     );
-    if let Some(browser) = Browser::before(&fleet[0]) {
+    if peerage_tests::skip::is_installed("chromedriver") {
+        let browser = Browser::before(&fleet[0]);
         browser.open(&format!("/guests?q=node:pve-{nodes}+name:shop-app-7"));
         let change = |state: &&str| {
             thread::sleep(Duration::from_millis(1300));

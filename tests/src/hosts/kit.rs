@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::cgroup::hierarchies;
-use crate::skip::skipped;
+use crate::skip::{missing, require_programs, skipped};
 
 /// The variables that name the package to install, and the image to boot (see `.ci/host-image`).
 const PACKAGE: &str = "PEERAGE_DEB";
@@ -29,13 +29,14 @@ pub struct Kit {
 
 impl Kit {
     /// What this machine offers. `None` where hosts cannot be booted here, which is then said.
+    ///
+    /// # Panics
+    /// When the package, the image or a tool is missing.
     pub fn here() -> Option<Self> {
         let (Some(package), Some(image)) = (env::var_os(PACKAGE), env::var_os(IMAGE)) else {
-            skipped(&format!(
-                "real hosts: {PACKAGE} and {IMAGE} are not set, as .ci/run sets them"
-            ));
-            return None;
+            missing(&format!("{PACKAGE} and {IMAGE}, as .ci/run sets them"));
         };
+        require_programs(TOOLS);
         if let Err(why) = able() {
             skipped(&format!("real hosts: {why}"));
             return None;
@@ -48,8 +49,7 @@ impl Kit {
     pub fn with_engines() -> Option<Self> {
         let kit = Self::here()?;
         let Some(image) = env::var_os(ENGINES_IMAGE) else {
-            skipped(&format!("real engines: {ENGINES_IMAGE} is not set, as .ci/run sets it"));
-            return None;
+            missing(&format!("{ENGINES_IMAGE}, as .ci/run sets it"));
         };
         Some(Self { image: image.into(), has_engines: true, ..kit })
     }
@@ -73,13 +73,6 @@ impl Kit {
 fn able() -> Result<(), String> {
     if !rustix::process::geteuid().is_root() {
         return Err("only root can boot them".into());
-    }
-    for tool in TOOLS {
-        let mut command = Command::new("sh");
-        command.args(["-c", "command -v \"$0\"", tool]).stdout(Stdio::null());
-        if !command.status().is_ok_and(|status| status.success()) {
-            return Err(format!("there is no {tool} here"));
-        }
     }
     hierarchies().map(|_| ())
 }

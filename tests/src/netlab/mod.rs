@@ -23,7 +23,7 @@ pub use trouble::Trouble;
 
 use crate::agent::Agent;
 use crate::patience::{POLL, SOON};
-use crate::skip::skipped;
+use crate::skip::{require_programs, skipped};
 
 /// Hosts and networks. All goes with the value, but for agents that still run in it.
 #[derive(Debug)]
@@ -57,9 +57,11 @@ impl Lab {
     ///
     /// # Errors
     /// [`LabError::Unavailable`] where this machine cannot have one.
+    ///
+    /// # Panics
+    /// When `ip` or `nft` is not installed.
     pub fn build(layout: Layout) -> Result<Self, LabError> {
-        namespace::find_tool("ip", "iproute2")?;
-        namespace::find_tool("nft", "nftables")?;
+        require_programs(&["ip", "nft"]);
         let switch = Namespace::new()?;
         let hosts = (0..layout.hosts).map(|_| Namespace::new()).collect::<Result<Vec<_>, _>>()?;
         switch.ip(&layout.switch_commands(&hosts))?;

@@ -153,13 +153,3 @@ impl Namespace {
         }
     }
 }
-
-/// Makes sure that a tool is there.
-pub(super) fn find_tool(tool: &str, package: &str) -> Result<(), LabError> {
-    let mut command = Command::new(tool);
-    command.arg("-V").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let there = command.status().is_ok();
-    there
-        .then_some(())
-        .ok_or_else(|| LabError::Unavailable(format!("no {tool} (package {package})")))
-}

@@ -60,32 +60,6 @@ fn who_was_let_in_by_a_seed_that_had_been_put_out_is_told_and_comes_in_by_a_memb
     assert_eq!(fleet[1].status()["notice"], Value::Null);
 }
 
-/// The node was once told that it had left, which it knew, and nothing of its return.
-#[test]
-fn who_left_and_came_back_by_a_seed_that_had_been_put_out_is_told() {
-    let mut fleet = Fleet::found(3);
-    let back = fleet.take(2);
-    back.cli(&["leave"]).exits(0);
-    for agent in fleet.iter() {
-        until("all have heard", LATER, || agent.state_of("pve-3"), |state| state == "left");
-    }
-    fleet.kill(&[1]);
-    fleet[0].cli(&["remove", "pve-2"]).exits(0);
-    fleet.kill(&[0]);
-    fleet[1].restart();
-    back.join(&fleet[1].invite(json!({}))).expect("the seed does not know yet");
-
-    fleet[0].restart();
-
-    until(
-        "it is told",
-        TOLD_WITHIN,
-        || status(&back)["notice"]["message"].as_str().unwrap_or_default().to_owned(),
-        |notice| notice.contains("is void") && notice.contains("pve-2 was removed by"),
-    );
-    assert_eq!(fleet[0].state_of("pve-3"), "left");
-}
-
 #[test]
 fn a_seed_that_was_put_out_tells_joiners_how() {
     let mut fleet = with_a_seed_that_was_put_out();
@@ -194,68 +168,6 @@ fn of_two_who_put_each_other_out_those_are_out_of_whom_the_others_heard() {
     }
 }
 
-/// Each side had two nodes, so that no node was alone, and once none of the four was ever told.
-#[test]
-fn of_two_groups_that_put_each_other_out_every_node_is_told_by_whom_and_what_to_do() {
-    let mut fleet = Fleet::found(4);
-    let put_out = |fleet: &Fleet, by: usize, other: usize, out: [&str; 2]| {
-        for name in out {
-            fleet[by].cli(&["remove", name]).exits(0);
-            let state = || fleet[other].state_of(name);
-            until("its own side has heard", LATER, state, |state| state == "removed");
-        }
-    };
-    fleet.kill(&[1, 3]);
-    put_out(&fleet, 0, 2, ["pve-2", "pve-4"]);
-    fleet.kill(&[0, 2]);
-    fleet[1].restart();
-    fleet[3].restart();
-    // A node that reaches less than half of the members removes nobody unless it is forced to.
-    let mate = || fleet[1].state_of("pve-4");
-    until("they meet", LATER, mate, |state| state == "alive");
-    put_out(&fleet, 1, 3, ["pve-1", "pve-3"]);
-
-    fleet[0].restart();
-    fleet[2].restart();
-
-    for (node, own, theirs) in [(0, 1, 2), (2, 1, 2), (1, 2, 1), (3, 2, 1)] {
-        let agent = &fleet[node];
-        let put_out_here = if own == 1 { ["pve-2", "pve-4"] } else { ["pve-1", "pve-3"] };
-        let said = until(
-            "each of the four is told",
-            TOLD_WITHIN,
-            || status(agent)["notices"].to_string(),
-            |notices| notices.contains("hold this node to be removed"),
-        );
-        let (own, theirs) = (format!("pve-{own}"), format!("pve-{theirs}"));
-        let words = [
-            format!("removed here by root on {own}"),
-            format!("as {theirs} did"),
-            "reset --identity".into(),
-            "new Join Information".into(),
-        ];
-        for word in words {
-            assert!(said.contains(&word), "{word:?} is not in {said}");
-        }
-        assert!(events(agent).contains("contested"));
-        // The node finds out about each of the two that it removed by itself, one after the other.
-        let of_both = || {
-            let rows = agent.members();
-            let notices = status(agent)["notices"].to_string();
-            let of_one = |name: &str| {
-                let row = rows.iter().find(|row| row["name"] == name).expect("it is listed");
-                let is_in_notices = notices.contains(&format!("{name} (removed"));
-                (is_in_notices, row.to_string().contains("it goes on"))
-            };
-            put_out_here.map(of_one)
-        };
-        let is_told = |both: &[(bool, bool); 2]| {
-            both.iter().all(|(notice, row)| notice == row) && both.iter().any(|(_, row)| *row)
-        };
-        until("rows and notices tell of the same nodes", TOLD_WITHIN, of_both, is_told);
-    }
-}
-
 /// What the agent says of itself; nothing while it is on its way out.
 fn status(agent: &Agent) -> Value {
     agent.client().get("status").unwrap_or_default()
@@ -264,4 +176,97 @@ fn status(agent: &Agent) -> Value {
 /// What the agent says that happened.
 fn events(agent: &Agent) -> String {
     agent.cli(&["events"]).exits(0).stdout
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    /// The node was once told that it had left, which it knew, and nothing of its return.
+    #[test]
+    fn who_left_and_came_back_by_a_seed_that_had_been_put_out_is_told() {
+        let mut fleet = Fleet::found(3);
+        let back = fleet.take(2);
+        back.cli(&["leave"]).exits(0);
+        for agent in fleet.iter() {
+            until("all have heard", LATER, || agent.state_of("pve-3"), |state| state == "left");
+        }
+        fleet.kill(&[1]);
+        fleet[0].cli(&["remove", "pve-2"]).exits(0);
+        fleet.kill(&[0]);
+        fleet[1].restart();
+        back.join(&fleet[1].invite(json!({}))).expect("the seed does not know yet");
+
+        fleet[0].restart();
+
+        until(
+            "it is told",
+            TOLD_WITHIN,
+            || status(&back)["notice"]["message"].as_str().unwrap_or_default().to_owned(),
+            |notice| notice.contains("is void") && notice.contains("pve-2 was removed by"),
+        );
+        assert_eq!(fleet[0].state_of("pve-3"), "left");
+    }
+
+    /// Each side had two nodes, so that no node was alone, and once none of the four was ever told.
+    #[test]
+    fn of_two_groups_that_put_each_other_out_every_node_is_told_by_whom_and_what_to_do() {
+        let mut fleet = Fleet::found(4);
+        let put_out = |fleet: &Fleet, by: usize, other: usize, out: [&str; 2]| {
+            for name in out {
+                fleet[by].cli(&["remove", name]).exits(0);
+                let state = || fleet[other].state_of(name);
+                until("its own side has heard", LATER, state, |state| state == "removed");
+            }
+        };
+        fleet.kill(&[1, 3]);
+        put_out(&fleet, 0, 2, ["pve-2", "pve-4"]);
+        fleet.kill(&[0, 2]);
+        fleet[1].restart();
+        fleet[3].restart();
+        // A node that reaches less than half of the members removes nobody unless it is forced to.
+        let mate = || fleet[1].state_of("pve-4");
+        until("they meet", LATER, mate, |state| state == "alive");
+        put_out(&fleet, 1, 3, ["pve-1", "pve-3"]);
+
+        fleet[0].restart();
+        fleet[2].restart();
+
+        for (node, own, theirs) in [(0, 1, 2), (2, 1, 2), (1, 2, 1), (3, 2, 1)] {
+            let agent = &fleet[node];
+            let put_out_here = if own == 1 { ["pve-2", "pve-4"] } else { ["pve-1", "pve-3"] };
+            let said = until(
+                "each of the four is told",
+                TOLD_WITHIN,
+                || status(agent)["notices"].to_string(),
+                |notices| notices.contains("hold this node to be removed"),
+            );
+            let (own, theirs) = (format!("pve-{own}"), format!("pve-{theirs}"));
+            let words = [
+                format!("removed here by root on {own}"),
+                format!("as {theirs} did"),
+                "reset --identity".into(),
+                "new Join Information".into(),
+            ];
+            for word in words {
+                assert!(said.contains(&word), "{word:?} is not in {said}");
+            }
+            assert!(events(agent).contains("contested"));
+            // The node finds out about each of the two that it removed by itself, one after the other.
+            let of_both = || {
+                let rows = agent.members();
+                let notices = status(agent)["notices"].to_string();
+                let of_one = |name: &str| {
+                    let row = rows.iter().find(|row| row["name"] == name).expect("it is listed");
+                    let is_in_notices = notices.contains(&format!("{name} (removed"));
+                    (is_in_notices, row.to_string().contains("it goes on"))
+                };
+                put_out_here.map(of_one)
+            };
+            let is_told = |both: &[(bool, bool); 2]| {
+                both.iter().all(|(notice, row)| notice == row) && both.iter().any(|(_, row)| *row)
+            };
+            until("rows and notices tell of the same nodes", TOLD_WITHIN, of_both, is_told);
+        }
+    }
 }

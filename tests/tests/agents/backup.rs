@@ -1,12 +1,12 @@
 //! Backups: made by agents that run, read without one, and brought back.
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 
 use peerage_tests::patience::{LATER, until};
-use peerage_tests::{Agent, Fleet, Ran, process, skipped};
+use peerage_tests::{Agent, Fleet, Ran, process};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -15,9 +15,6 @@ use sha2::{Digest, Sha256};
 const FAILED: i32 = 1;
 const NOT_FOUND: i32 = 3;
 const REFUSED: i32 = 4;
-
-/// A user without any rights, and its group.
-const NOBODY: u32 = 65534;
 
 #[test]
 fn a_backup_is_made_while_the_node_runs_and_is_read_without_an_agent() {
@@ -284,37 +281,6 @@ fn a_lost_host_becomes_its_node_again_and_loses_nothing_that_others_had() {
     }
 }
 
-/// On a packaged host the folder belongs to the agent's user, who may not read the backup of root.
-#[test]
-fn root_brings_a_backup_into_a_folder_as_its_owner() {
-    if !rustix::process::geteuid().is_root() {
-        return skipped("only root can act as another user");
-    }
-    let mut fleet = Fleet::found(1);
-    let id = fleet[0].status()["node"]["id"].clone();
-    let file = fleet[0].file("pve-1.peerage");
-    backup(&fleet[0], &file, &["--with-identity"]).exits(0);
-    fleet[0].stop();
-    fs::remove_dir_all(fleet[0].data()).unwrap();
-    fs::create_dir(fleet[0].data()).unwrap();
-    let home = fleet[0].data().parent().unwrap();
-    fs::set_permissions(home, fs::Permissions::from_mode(0o711)).unwrap();
-    chown(fleet[0].data(), Some(NOBODY), Some(NOBODY)).unwrap();
-
-    let data = fleet[0].data().to_str().unwrap().to_owned();
-    restore(&fleet[0], &file, &["--identity", "--data-dir", &data]).exits(0);
-
-    let files = || fs::read_dir(fleet[0].data()).unwrap().map(|file| file.unwrap());
-    assert!(files().count() >= 3);
-    for file in files() {
-        assert_eq!(file.metadata().unwrap().uid(), NOBODY, "{}", file.path().display());
-        chown(file.path(), Some(0), Some(0)).unwrap();
-    }
-    chown(fleet[0].data(), Some(0), Some(0)).unwrap();
-    fleet[0].restart();
-    assert_eq!(fleet[0].status()["node"]["id"], id);
-}
-
 #[test]
 fn each_refusal_says_the_way_out_and_changes_nothing() {
     let mut fleet = Fleet::found(2);
@@ -378,4 +344,47 @@ fn restore(agent: &Agent, file: &Path, more: &[&str]) -> Ran {
 fn tells(agent: &Agent, words: &str) {
     let events = agent.cli(&["events"]).exits(0).stdout;
     assert!(events.contains(words), "{events}");
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use std::os::unix::fs::{PermissionsExt, chown};
+
+    use peerage_tests::skipped;
+
+    use super::*;
+
+    /// A user without any rights, and its group.
+    const NOBODY: u32 = 65534;
+
+    /// On a packaged host the folder belongs to the agent's user, who may not read the backup of root.
+    #[test]
+    fn root_brings_a_backup_into_a_folder_as_its_owner() {
+        if !rustix::process::geteuid().is_root() {
+            return skipped("only root can act as another user");
+        }
+        let mut fleet = Fleet::found(1);
+        let id = fleet[0].status()["node"]["id"].clone();
+        let file = fleet[0].file("pve-1.peerage");
+        backup(&fleet[0], &file, &["--with-identity"]).exits(0);
+        fleet[0].stop();
+        fs::remove_dir_all(fleet[0].data()).unwrap();
+        fs::create_dir(fleet[0].data()).unwrap();
+        let home = fleet[0].data().parent().unwrap();
+        fs::set_permissions(home, fs::Permissions::from_mode(0o711)).unwrap();
+        chown(fleet[0].data(), Some(NOBODY), Some(NOBODY)).unwrap();
+
+        let data = fleet[0].data().to_str().unwrap().to_owned();
+        restore(&fleet[0], &file, &["--identity", "--data-dir", &data]).exits(0);
+
+        let files = || fs::read_dir(fleet[0].data()).unwrap().map(|file| file.unwrap());
+        assert!(files().count() >= 3);
+        for file in files() {
+            assert_eq!(file.metadata().unwrap().uid(), NOBODY, "{}", file.path().display());
+            chown(file.path(), Some(0), Some(0)).unwrap();
+        }
+        chown(fleet[0].data(), Some(0), Some(0)).unwrap();
+        fleet[0].restart();
+        assert_eq!(fleet[0].status()["node"]["id"], id);
+    }
 }

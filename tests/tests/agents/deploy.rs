@@ -1,60 +1,11 @@
 //! What is installed on a host, as far as it can be checked without one.
 
 use std::fs;
-use std::process::Command;
 
 use peerage_tests::hands::Hands;
 use peerage_tests::patience::{LATER, until};
-use peerage_tests::{Agent, Ran, binary, command, skipped};
+use peerage_tests::{Agent, Fleet, Ran, binary, command};
 use serde_json::json;
-
-/// The highest exposure that `systemd-analyze security` may find in each unit, in tenths. Root's part writes
-/// files and runs commands that the host's root chose.
-const EXPOSURES_MAX: [(&str, &str); 2] =
-    [("peerage.service", "20"), ("peerage-hands.service", "45")];
-
-#[test]
-fn the_units_are_valid_and_hardened() {
-    if Command::new("systemd-analyze").arg("--version").output().is_err() {
-        return skipped("no systemd-analyze here (package systemd) to check the unit with");
-    }
-    // The binary is not installed here, so the test makes a root folder in which it is.
-    let root = tempfile::Builder::new().prefix("peerage-test-").tempdir().unwrap();
-    let at = |path: &str| root.path().join(path);
-    for folder in ["bin", "usr/bin", "usr/lib/systemd/system"] {
-        fs::create_dir_all(at(folder)).unwrap();
-    }
-    for program in ["bin/sh", "usr/bin/peerage"] {
-        fs::copy("/bin/true", at(program)).unwrap();
-    }
-    let units = ["peerage.service", "peerage-hands.service", "peerage-hands.socket"];
-    for unit in units {
-        let to = at("usr/lib/systemd/system").join(unit);
-        fs::copy(binary::workspace().join("deploy").join(unit), to).unwrap();
-    }
-    // Our unit names these units, which every host has.
-    for name in [
-        "sysinit.target",
-        "basic.target",
-        "sockets.target",
-        "network-online.target",
-        "shutdown.target",
-    ] {
-        fs::write(at("usr/lib/systemd/system").join(name), "[Unit]\nDescription=x\n").unwrap();
-    }
-
-    let mut verify = Command::new("systemd-analyze");
-    verify.args(["verify", "--man=no", "--root"]).arg(root.path()).args(units);
-    let verified = Ran::run(&mut verify, "").exits(0);
-    assert_eq!((verified.stdout.as_str(), verified.stderr.as_str()), ("", ""), "it is clean");
-
-    for (unit, exposure_max) in EXPOSURES_MAX {
-        let mut security = Command::new("systemd-analyze");
-        security.args(["security", "--offline=true", "--threshold", exposure_max]);
-        let judged = Ran::run(security.arg(at("usr/lib/systemd/system").join(unit)), "").exits(0);
-        eprintln!("{}", judged.stdout.lines().last().unwrap_or_default());
-    }
-}
 
 #[test]
 fn the_unit_starts_the_agent_again_after_any_end_but_a_wrong_configuration() {
@@ -123,6 +74,20 @@ fn the_links_of_the_example_config_are_taken_as_they_stand() {
     assert_eq!(links["value"], json!(["10.0.1.5@1 (storage)", "pve-1.example.org:4747@2"]));
 }
 
+#[test]
+fn log_filter_of_the_example_config_selects_the_mesh() {
+    let example = fs::read_to_string(binary::workspace().join("deploy/peerage.toml")).unwrap();
+    let filter = "info,peerage::mesh=debug";
+    assert!(example.contains(filter));
+    let first = Agent::named("pve-1").config(&format!("log = {filter:?}"));
+    let fleet = Fleet::found_of(vec![first, Agent::named("pve-2")]);
+    let debug_lines = || -> Vec<String> {
+        fleet[0].log().lines().filter(|line| line.contains(" DEBUG ")).map(str::to_owned).collect()
+    };
+    let lines = until("the mesh logs", LATER, debug_lines, |lines| !lines.is_empty());
+    assert!(lines.iter().all(|line| line.contains(" peerage_mesh")), "{lines:#?}");
+}
+
 /// A bound below what an agent may take would kill a sound agent, again after each start.
 #[test]
 fn the_units_bounds_are_above_what_an_agent_takes() {
@@ -169,4 +134,60 @@ fn the_example_of_what_root_lists_is_taken_as_it_stands() {
     let is_run =
         |why: &String| why.contains("\"why\":null") || why.contains("the command check-nginx");
     until("it is run", LATER, why, is_run);
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use std::process::Command;
+
+    use peerage_tests::require_programs;
+
+    use super::*;
+
+    /// The highest exposure that `systemd-analyze security` may find in each unit, in tenths. Root's part writes
+    /// files and runs commands that the host's root chose.
+    const EXPOSURES_MAX: [(&str, &str); 2] =
+        [("peerage.service", "20"), ("peerage-hands.service", "45")];
+
+    #[test]
+    fn the_units_are_valid_and_hardened() {
+        require_programs(&["systemd-analyze"]);
+        // The binary is not installed here, so the test makes a root folder in which it is.
+        let root = tempfile::Builder::new().prefix("peerage-test-").tempdir().unwrap();
+        let at = |path: &str| root.path().join(path);
+        for folder in ["bin", "usr/bin", "usr/lib/systemd/system"] {
+            fs::create_dir_all(at(folder)).unwrap();
+        }
+        for program in ["bin/sh", "usr/bin/peerage"] {
+            fs::copy("/bin/true", at(program)).unwrap();
+        }
+        let units = ["peerage.service", "peerage-hands.service", "peerage-hands.socket"];
+        for unit in units {
+            let to = at("usr/lib/systemd/system").join(unit);
+            fs::copy(binary::workspace().join("deploy").join(unit), to).unwrap();
+        }
+        // Our unit names these units, which every host has.
+        for name in [
+            "sysinit.target",
+            "basic.target",
+            "sockets.target",
+            "network-online.target",
+            "shutdown.target",
+        ] {
+            fs::write(at("usr/lib/systemd/system").join(name), "[Unit]\nDescription=x\n").unwrap();
+        }
+
+        let mut verify = Command::new("systemd-analyze");
+        verify.args(["verify", "--man=no", "--root"]).arg(root.path()).args(units);
+        let verified = Ran::run(&mut verify, "").exits(0);
+        assert_eq!((verified.stdout.as_str(), verified.stderr.as_str()), ("", ""), "it is clean");
+
+        for (unit, exposure_max) in EXPOSURES_MAX {
+            let mut security = Command::new("systemd-analyze");
+            security.args(["security", "--offline=true", "--threshold", exposure_max]);
+            let judged =
+                Ran::run(security.arg(at("usr/lib/systemd/system").join(unit)), "").exits(0);
+            eprintln!("{}", judged.stdout.lines().last().unwrap_or_default());
+        }
+    }
 }

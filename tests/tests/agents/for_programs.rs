@@ -1,94 +1,14 @@
 //! What programs rely on: the OpenAPI document tells the truth, streams end where they are asked to,
 //! and monitoring can read how a node is doing.
 
-use std::io::{self, Write};
-use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
-use std::os::unix::net::UnixStream;
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::io::Write;
+use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use peerage_tests::pages::secure_with;
-use peerage_tests::patience::{LATER, SOON};
-use peerage_tests::{Agent, Fleet, eventually, http2, skipped};
+use peerage_tests::patience::SOON;
+use peerage_tests::{Agent, http2};
 use serde_json::{Value, json};
-
-/// How long the agent may be asked all that its document offers, in seconds.
-const EXPLORING_MAX: &str = "240";
-
-/// Asks for every operation with what its description allows and with what it does not. An answer that
-/// the document does not tell is a failure, and so is every fault of the agent.
-#[test]
-fn the_agent_answers_as_its_openapi_document_says() {
-    if Command::new("schemathesis").arg("--version").output().is_err() {
-        return skipped(
-            "no schemathesis here (PyPI) to hold the agent to its OpenAPI document with",
-        );
-    }
-    let agent = Agent::start("pve-1");
-    agent.create("north");
-    let datacenter = agent.status()["datacenter"]["id"].clone();
-    agent.set("storages/nas1", json!({"size": 3}));
-    let folder = tempfile::Builder::new().prefix("peerage-test-").tempdir().unwrap();
-    // Without a bound a stream or a wait would last as long as the tool pleases.
-    let config = "[parameters]\n\"query.for\" = \"500ms\"\n\"query.timeout\" = \"1s\"\n";
-    fs::write(folder.path().join("schemathesis.toml"), config).unwrap();
-    let port = forwarded(&agent.socket());
-
-    let mut explore = Command::new("timeout");
-    explore
-        .current_dir(folder.path())
-        .args([EXPLORING_MAX, "schemathesis", "--no-color", "run"])
-        .arg(format!("http://127.0.0.1:{port}/api/v1/openapi.json"))
-        .args(["--max-examples", "5", "--generation-deterministic", "--request-timeout", "30"])
-        // A rule may refuse what has the right form. On the socket nobody signs in.
-        .args(["--exclude-checks", "positive_data_acceptance,ignored_auth"])
-        // This one would register accounts at a real CA.
-        .args(["--exclude-operation-id", "AddAccount"])
-        // After these the agent is no member any more, and the rest would only be refused.
-        .args(["--exclude-operation-id", "Leave", "--exclude-operation-id", "ResetIdentity"]);
-    let explored = explore.output().unwrap();
-
-    let said = String::from_utf8_lossy(&explored.stdout);
-    assert!(explored.status.success(), "{said}{}", String::from_utf8_lossy(&explored.stderr));
-    assert_eq!(agent.status()["datacenter"]["id"], datacenter, "it was a member to the end");
-}
-
-#[test]
-fn prometheus_takes_the_metrics() {
-    let fleet = Fleet::found(2);
-    fleet[0].set("storages/nas1", json!({"size": 3}));
-    let scraped = || {
-        let answer = fleet[0].client().ask("GET", "/metrics", None).unwrap();
-        assert_eq!(answer.status, 200);
-        answer.body.as_str().unwrap().to_owned()
-    };
-    let says = |line: &str| scraped().lines().any(|said| said == line);
-    for line in [
-        "peerage_members{state=\"alive\"} 2",
-        "peerage_members_in_sync 2",
-        "peerage_settings_documents 1",
-        "peerage_notices{kind=\"disk\"} 0",
-    ] {
-        eventually(line, LATER, || says(line).then_some(()).ok_or_else(scraped));
-    }
-    assert!(scraped().contains("\npeerage_member_round_trip_seconds{member="), "{}", scraped());
-
-    let checking = Command::new("promtool")
-        .args(["check", "metrics"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn();
-    let Ok(mut checking) = checking else {
-        return skipped("no promtool here (package prometheus) to check the metrics with");
-    };
-    checking.stdin.take().unwrap().write_all(scraped().as_bytes()).unwrap();
-    let checked = checking.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&checked.stderr);
-    assert!(checked.status.success() && said.is_empty(), "{said}");
-}
 
 #[test]
 fn a_stream_ends_by_itself_where_its_reader_asks_for_it() {
@@ -135,30 +55,6 @@ fn the_page_for_programs_names_every_operation_of_the_document() {
     assert!(paths.len() > 30, "{}", Value::from(paths.clone()));
 }
 
-/// Forwards a port of loopback to a socket, for a tool that speaks only TCP. Returns the port.
-fn forwarded(socket: &Path) -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (port, socket) = (listener.local_addr().unwrap().port(), socket.to_owned());
-    thread::spawn(move || {
-        for client in listener.incoming() {
-            // An agent that is gone refuses the tool's connection, too.
-            let (Ok(client), Ok(agent)) = (client, UnixStream::connect(&socket)) else { continue };
-            let (mut asked, mut answered) =
-                (client.try_clone().unwrap(), agent.try_clone().unwrap());
-            let (mut client, mut agent): (TcpStream, UnixStream) = (client, agent);
-            thread::spawn(move || {
-                let _ = io::copy(&mut asked, &mut agent);
-                let _ = agent.shutdown(Shutdown::Write);
-            });
-            thread::spawn(move || {
-                let _ = io::copy(&mut answered, &mut client);
-                let _ = client.shutdown(Shutdown::Both);
-            });
-        }
-    });
-    port
-}
-
 /// Some clients, such as curl 7.88, lose an answer after which the server gives the request up, since
 /// nobody reads its body.
 #[test]
@@ -176,4 +72,115 @@ fn an_answer_over_http_2_comes_whole_although_nobody_reads_the_body_of_its_reque
         frames.push(http2::read(&mut stream).unwrap());
     }
     assert!(frames.iter().all(|frame| frame.kind != http2::RST_STREAM), "{frames:?}");
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use std::net::{Shutdown, TcpListener, TcpStream};
+    use std::os::unix::net::UnixStream;
+    use std::path::Path;
+    use std::process::{Command, Stdio};
+    use std::{fs, io, thread};
+
+    use peerage_tests::patience::LATER;
+    use peerage_tests::{Fleet, eventually, require_programs};
+
+    use super::*;
+
+    /// How long the agent may be asked all that its document offers, in seconds.
+    const EXPLORING_MAX: &str = "240";
+
+    /// Asks for every operation with what its description allows and with what it does not. An answer that
+    /// the document does not tell is a failure, and so is every fault of the agent.
+    #[test]
+    fn the_agent_answers_as_its_openapi_document_says() {
+        require_programs(&["schemathesis"]);
+        let agent = Agent::start("pve-1");
+        agent.create("north");
+        let datacenter = agent.status()["datacenter"]["id"].clone();
+        agent.set("storages/nas1", json!({"size": 3}));
+        let folder = tempfile::Builder::new().prefix("peerage-test-").tempdir().unwrap();
+        // Without a bound a stream or a wait would last as long as the tool pleases.
+        let config = "[parameters]\n\"query.for\" = \"500ms\"\n\"query.timeout\" = \"1s\"\n";
+        fs::write(folder.path().join("schemathesis.toml"), config).unwrap();
+        let port = forwarded(&agent.socket());
+
+        let mut explore = Command::new("timeout");
+        explore
+            .current_dir(folder.path())
+            .args([EXPLORING_MAX, "schemathesis", "--no-color", "run"])
+            .arg(format!("http://127.0.0.1:{port}/api/v1/openapi.json"))
+            .args(["--max-examples", "5", "--generation-deterministic", "--request-timeout", "30"])
+            // A rule may refuse what has the right form. On the socket nobody signs in.
+            .args(["--exclude-checks", "positive_data_acceptance,ignored_auth"])
+            // This one would register accounts at a real CA.
+            .args(["--exclude-operation-id", "AddAccount"])
+            // After these the agent is no member any more, and the rest would only be refused.
+            .args(["--exclude-operation-id", "Leave", "--exclude-operation-id", "ResetIdentity"]);
+        let explored = explore.output().unwrap();
+
+        let said = String::from_utf8_lossy(&explored.stdout);
+        assert!(explored.status.success(), "{said}{}", String::from_utf8_lossy(&explored.stderr));
+        assert_eq!(agent.status()["datacenter"]["id"], datacenter, "it was a member to the end");
+    }
+
+    #[test]
+    fn prometheus_takes_the_metrics() {
+        let fleet = Fleet::found(2);
+        fleet[0].set("storages/nas1", json!({"size": 3}));
+        let scraped = || {
+            let answer = fleet[0].client().ask("GET", "/metrics", None).unwrap();
+            assert_eq!(answer.status, 200);
+            answer.body.as_str().unwrap().to_owned()
+        };
+        let says = |line: &str| scraped().lines().any(|said| said == line);
+        for line in [
+            "peerage_members{state=\"alive\"} 2",
+            "peerage_members_in_sync 2",
+            "peerage_settings_documents 1",
+            "peerage_notices{kind=\"disk\"} 0",
+        ] {
+            eventually(line, LATER, || says(line).then_some(()).ok_or_else(scraped));
+        }
+        assert!(scraped().contains("\npeerage_member_round_trip_seconds{member="), "{}", scraped());
+
+        require_programs(&["promtool"]);
+        let mut checking = Command::new("promtool")
+            .args(["check", "metrics"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        checking.stdin.take().unwrap().write_all(scraped().as_bytes()).unwrap();
+        let checked = checking.wait_with_output().unwrap();
+        let said = String::from_utf8_lossy(&checked.stderr);
+        assert!(checked.status.success() && said.is_empty(), "{said}");
+    }
+
+    /// Forwards a port of loopback to a socket, for a tool that speaks only TCP. Returns the port.
+    fn forwarded(socket: &Path) -> u16 {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (port, socket) = (listener.local_addr().unwrap().port(), socket.to_owned());
+        thread::spawn(move || {
+            for client in listener.incoming() {
+                // An agent that is gone refuses the tool's connection, too.
+                let (Ok(client), Ok(agent)) = (client, UnixStream::connect(&socket)) else {
+                    continue;
+                };
+                let (mut asked, mut answered) =
+                    (client.try_clone().unwrap(), agent.try_clone().unwrap());
+                let (mut client, mut agent): (TcpStream, UnixStream) = (client, agent);
+                thread::spawn(move || {
+                    let _ = io::copy(&mut asked, &mut agent);
+                    let _ = agent.shutdown(Shutdown::Write);
+                });
+                thread::spawn(move || {
+                    let _ = io::copy(&mut answered, &mut client);
+                    let _ = client.shutdown(Shutdown::Both);
+                });
+            }
+        });
+        port
+    }
 }

@@ -1,6 +1,6 @@
 //! A store that was filled to its limit, and what then still goes on.
 
-use peerage_tests::patience::{LATER, SOON, eventually, until};
+use peerage_tests::patience::{SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
@@ -20,85 +20,8 @@ fn bytes(agent: &Agent, what: &str) -> u64 {
     room(agent)[what].as_u64().unwrap_or_else(|| panic!("{what} is no number: {}", room(agent)))
 }
 
-/// Fills a node with documents `logs/0`, `logs/1`, ... until one is refused. Answers with how many
-/// there are.
-fn fill(agent: &Agent) -> usize {
-    for n in 0..200 {
-        let path = format!("settings/logs/{n}");
-        if let Err(refused) = agent.client().patch(&path, &json!({ "set": large(n) })) {
-            assert_eq!(refused.code(), "full", "{refused:?}");
-            refused.says(&["the settings are full", "MB of 100.0 MB live", "logs 99."]);
-            refused.says(&["peerage settings unset logs/", "peerage settings compact"]);
-            return n;
-        }
-    }
-    panic!("200 documents of 0.9 MB are no 100 MB");
-}
-
-/// Fills the room that large documents leave, so that not even an invitation finds room.
-fn fill_up(agent: &Agent) {
-    let left = || bytes(agent, "limit_bytes") - bytes(agent, "live_bytes");
-    let text = "x".repeat(usize::try_from(left()).unwrap() - 600);
-    agent.set("last", json!({ "text": text }));
-    assert!(left() < 500, "{}", room(agent));
-}
-
 fn remove(agent: &Agent, n: usize) {
     agent.client().delete(&format!("settings/logs/{n}")).unwrap();
-}
-
-/// 104 MB had been written in 116 documents, and all were removed: `status` said "0 documents,
-/// 104.5 MB", every further write was refused for ever, and no command helped.
-#[test]
-fn what_was_removed_gives_its_room_back_and_members_come_and_go_while_it_is_full() {
-    let mut fleet = Fleet::found(2);
-    let documents = fill(&fleet[0]);
-    assert!(documents > 100, "only {documents}");
-    let more = json!([{"path": "logs/more", "fields": large(0)}]).to_string();
-    let refused = fleet[0].cli_with(&["settings", "apply", "-f", "-"], &more).exits(REFUSED);
-    refused.says(&["the settings are full", "peerage settings unset logs/"]);
-
-    fill_up(&fleet[0]);
-
-    // The node tells of it in its notices and in `status`.
-    let status = fleet[0].status();
-    let notices = status["notices"].as_array().unwrap();
-    assert!(notices.iter().any(|notice| notice["kind"] == "store"), "{status}");
-    fleet[0].cli(&["status"]).exits(0).says(&["the settings are nearly full", "unset"]);
-
-    // Members still come and go, and a newcomer gets all that is there.
-    let newcomer = Agent::start("pve-3");
-    newcomer.join(&fleet[0].invite(json!({}))).unwrap();
-    fleet.push(newcomer);
-    fleet.all_see_all();
-    fleet.converged();
-    let gone = fleet.take(1);
-    fleet[0].cli(&["remove", gone.name()]).exits(0);
-    drop(gone);
-    fleet.converged();
-
-    for n in 0..documents {
-        remove(&fleet[0], n);
-    }
-    fleet[0].client().delete("settings/last").unwrap();
-    assert!(bytes(&fleet[0], "live_bytes") < 100_000);
-    let notices = || fleet[0].status()["notices"].clone();
-    until("it is over", SOON, notices, |notices| !notices.to_string().contains("nearly full"));
-    fleet[0].stop();
-    fleet[0].restart();
-    assert_eq!(fill(&fleet[0]), documents, "as many fit again");
-    let shown = fleet[0].cli(&["status"]).exits(0).stdout;
-    assert!(shown.contains(&format!("{documents} documents, 99.")), "{shown}");
-    assert!(shown.contains(" of 100.0 MB"), "{shown}");
-    // Removed and superseded data leaves memory and disk, on every node.
-    fleet.converged();
-    for agent in fleet.iter() {
-        assert!(bytes(agent, "history_bytes") < 5_000_000, "{}", room(agent));
-        eventually("the journal is rewritten", LATER, || match bytes(agent, "journal_bytes") {
-            small if small < 220_000_000 => Ok(()),
-            large => Err(large),
-        });
-    }
 }
 
 /// The same happened when four documents of 0.9 MB had been updated 29 times each, and removed.
@@ -179,5 +102,89 @@ fn what_was_superseded_gives_its_room_back_though_its_change_still_shows() {
     fleet.converged();
     for agent in fleet.iter() {
         assert_eq!(agent.fields("logs/0"), shown);
+    }
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use peerage_tests::patience::{LATER, eventually};
+
+    use super::*;
+
+    /// 104 MB had been written in 116 documents, and all were removed: `status` said "0 documents,
+    /// 104.5 MB", every further write was refused for ever, and no command helped.
+    #[test]
+    fn what_was_removed_gives_its_room_back_and_members_come_and_go_while_it_is_full() {
+        let mut fleet = Fleet::found(2);
+        let documents = fill(&fleet[0]);
+        assert!(documents > 100, "only {documents}");
+        let more = json!([{"path": "logs/more", "fields": large(0)}]).to_string();
+        let refused = fleet[0].cli_with(&["settings", "apply", "-f", "-"], &more).exits(REFUSED);
+        refused.says(&["the settings are full", "peerage settings unset logs/"]);
+
+        fill_up(&fleet[0]);
+
+        // The node tells of it in its notices and in `status`.
+        let status = fleet[0].status();
+        let notices = status["notices"].as_array().unwrap();
+        assert!(notices.iter().any(|notice| notice["kind"] == "store"), "{status}");
+        fleet[0].cli(&["status"]).exits(0).says(&["the settings are nearly full", "unset"]);
+
+        // Members still come and go, and a newcomer gets all that is there.
+        let newcomer = Agent::start("pve-3");
+        newcomer.join(&fleet[0].invite(json!({}))).unwrap();
+        fleet.push(newcomer);
+        fleet.all_see_all();
+        fleet.converged();
+        let gone = fleet.take(1);
+        fleet[0].cli(&["remove", gone.name()]).exits(0);
+        drop(gone);
+        fleet.converged();
+
+        for n in 0..documents {
+            remove(&fleet[0], n);
+        }
+        fleet[0].client().delete("settings/last").unwrap();
+        assert!(bytes(&fleet[0], "live_bytes") < 100_000);
+        let notices = || fleet[0].status()["notices"].clone();
+        until("it is over", SOON, notices, |notices| !notices.to_string().contains("nearly full"));
+        fleet[0].stop();
+        fleet[0].restart();
+        assert_eq!(fill(&fleet[0]), documents, "as many fit again");
+        let shown = fleet[0].cli(&["status"]).exits(0).stdout;
+        assert!(shown.contains(&format!("{documents} documents, 99.")), "{shown}");
+        assert!(shown.contains(" of 100.0 MB"), "{shown}");
+        // Removed and superseded data leaves memory and disk, on every node.
+        fleet.converged();
+        for agent in fleet.iter() {
+            assert!(bytes(agent, "history_bytes") < 5_000_000, "{}", room(agent));
+            eventually("the journal is rewritten", LATER, || match bytes(agent, "journal_bytes") {
+                small if small < 220_000_000 => Ok(()),
+                large => Err(large),
+            });
+        }
+    }
+
+    /// Fills a node with documents `logs/0`, `logs/1`, ... until one is refused. Answers with how many
+    /// there are.
+    fn fill(agent: &Agent) -> usize {
+        for n in 0..200 {
+            let path = format!("settings/logs/{n}");
+            if let Err(refused) = agent.client().patch(&path, &json!({ "set": large(n) })) {
+                assert_eq!(refused.code(), "full", "{refused:?}");
+                refused.says(&["the settings are full", "MB of 100.0 MB live", "logs 99."]);
+                refused.says(&["peerage settings unset logs/", "peerage settings compact"]);
+                return n;
+            }
+        }
+        panic!("200 documents of 0.9 MB are no 100 MB");
+    }
+
+    /// Fills the room that large documents leave, so that not even an invitation finds room.
+    fn fill_up(agent: &Agent) {
+        let left = || bytes(agent, "limit_bytes") - bytes(agent, "live_bytes");
+        let text = "x".repeat(usize::try_from(left()).unwrap() - 600);
+        agent.set("last", json!({ "text": text }));
+        assert!(left() < 500, "{}", room(agent));
     }
 }

@@ -42,6 +42,7 @@ fn the_commands_of_the_guide_do_what_it_says() {
     let folder = binary::workspace().join("agent/guide");
     let mut topics: Vec<_> =
         fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
+    topics.retain(|file| file.extension().is_some_and(|extension| extension == "md"));
     topics.sort();
     let mut ran = 0;
     for file in topics {

@@ -1,19 +1,15 @@
 //! Who a host is: copied disks, new identities, and hosts that were installed anew.
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use peerage_tests::patience::{LATER, SOON, until};
-use peerage_tests::{Agent, Fleet, skipped};
+use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
 /// The exit code of a command that a rule forbids.
 const REFUSED: i32 = 4;
-
-/// A user without any rights, and its group.
-const NOBODY: u32 = 65534;
 
 #[test]
 fn a_copied_disk_is_refused_while_the_original_goes_on_undisturbed() {
@@ -181,35 +177,6 @@ fn the_folder_of_a_stopped_agent_gets_a_new_identity() {
     assert_ne!(status["node"]["id"], was);
     assert_eq!(status["datacenter"], Value::Null);
     assert_eq!(fs::read_dir(fleet[1].data().join("backup")).unwrap().count(), 1);
-}
-
-/// On a packaged host the folder belongs to the agent's user, and the person who resets it is root.
-#[test]
-fn root_resets_a_folder_as_its_owner() {
-    if !rustix::process::geteuid().is_root() {
-        return skipped("only root can act as another user");
-    }
-    let mut fleet = Fleet::found(2);
-    fleet[1].stop();
-    let folder = fleet[1].data().to_owned();
-    let home = folder.parent().unwrap();
-    fs::set_permissions(home, fs::Permissions::from_mode(0o711)).unwrap();
-    give(&folder, NOBODY);
-
-    let folder_name = folder.to_str().unwrap();
-    fleet[1].cli(&["reset", "--identity", "--yes", "--data-dir", folder_name]).exits(0);
-
-    for path in within(&folder) {
-        let found = fs::symlink_metadata(&path).unwrap();
-        assert_eq!((found.uid(), found.gid()), (NOBODY, NOBODY), "{}", path.display());
-    }
-    assert!(folder.join("node.key.old").exists());
-    // The agent itself never acts as another user.
-    let mut as_root = Agent::named("pve-2").on_data(folder.clone());
-    as_root.run_to_end().exits(1).says(&["belongs to user 65534", "sudo -u '#65534' peerage"]);
-    give(&folder, 0);
-    fleet[1].restart();
-    assert_eq!(fleet[1].status()["datacenter"], Value::Null);
 }
 
 /// The Join Information in its configuration once let such a node join again at once, though its
@@ -392,26 +359,6 @@ fn refused(copy: &Agent) -> Value {
     )
 }
 
-/// Gives a folder, with all that is in it, to a user and its group.
-fn give(folder: &Path, user: u32) {
-    for path in within(folder) {
-        chown(&path, Some(user), Some(user)).unwrap();
-    }
-}
-
-/// A folder, and all that is in it.
-fn within(folder: &Path) -> Vec<PathBuf> {
-    let mut found = vec![folder.to_owned()];
-    let mut looked_at = 0;
-    while let Some(path) = found.get(looked_at).cloned() {
-        looked_at += 1;
-        if path.is_dir() {
-            found.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
-        }
-    }
-    found
-}
-
 /// What an agent says of itself; nothing while its membership is just ending.
 fn said(agent: &Agent) -> Value {
     agent.client().get("status").unwrap_or_default()
@@ -441,4 +388,66 @@ fn told_of(agent: &Agent, name: &str) -> Vec<String> {
         }
     }
     told
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+    use std::path::PathBuf;
+
+    use peerage_tests::skipped;
+
+    use super::*;
+
+    /// A user without any rights, and its group.
+    const NOBODY: u32 = 65534;
+
+    /// On a packaged host the folder belongs to the agent's user, and the person who resets it is root.
+    #[test]
+    fn root_resets_a_folder_as_its_owner() {
+        if !rustix::process::geteuid().is_root() {
+            return skipped("only root can act as another user");
+        }
+        let mut fleet = Fleet::found(2);
+        fleet[1].stop();
+        let folder = fleet[1].data().to_owned();
+        let home = folder.parent().unwrap();
+        fs::set_permissions(home, fs::Permissions::from_mode(0o711)).unwrap();
+        give(&folder, NOBODY);
+
+        let folder_name = folder.to_str().unwrap();
+        fleet[1].cli(&["reset", "--identity", "--yes", "--data-dir", folder_name]).exits(0);
+
+        for path in within(&folder) {
+            let found = fs::symlink_metadata(&path).unwrap();
+            assert_eq!((found.uid(), found.gid()), (NOBODY, NOBODY), "{}", path.display());
+        }
+        assert!(folder.join("node.key.old").exists());
+        // The agent itself never acts as another user.
+        let mut as_root = Agent::named("pve-2").on_data(folder.clone());
+        as_root.run_to_end().exits(1).says(&["belongs to user 65534", "sudo -u '#65534' peerage"]);
+        give(&folder, 0);
+        fleet[1].restart();
+        assert_eq!(fleet[1].status()["datacenter"], Value::Null);
+    }
+
+    /// Gives a folder, with all that is in it, to a user and its group.
+    fn give(folder: &Path, user: u32) {
+        for path in within(folder) {
+            chown(&path, Some(user), Some(user)).unwrap();
+        }
+    }
+
+    /// A folder, and all that is in it.
+    fn within(folder: &Path) -> Vec<PathBuf> {
+        let mut found = vec![folder.to_owned()];
+        let mut looked_at = 0;
+        while let Some(path) = found.get(looked_at).cloned() {
+            looked_at += 1;
+            if path.is_dir() {
+                found.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+            }
+        }
+        found
+    }
 }

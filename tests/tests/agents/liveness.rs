@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_tests::agent::die_with_parent;
+use peerage_tests::freeze::Freezes;
 use peerage_tests::patience::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::Value;
@@ -18,8 +19,7 @@ const AT_ONCE: Duration = Duration::from_millis(200);
 /// it.
 const TRIES: usize = 5;
 
-/// How long a host is frozen, and the longest freeze that still counts on a busy machine.
-const FREEZE: Duration = Duration::from_secs(1);
+/// The longest freeze that counts as one second.
 const FREEZE_MAX: Duration = Duration::from_millis(1_050);
 
 /// How soon a kill is seen by all of five nodes, on a machine that does other things too.
@@ -119,22 +119,14 @@ fn a_host_that_is_frozen_for_a_second_is_down_nowhere_and_calls_nobody_down() {
         let said = fleet.iter().flat_map(|agent| told_of(agent, ""));
         said.filter(|said| said.contains(" down: ")).collect()
     };
-    let mut frozen_for_a_second = 0;
-    for round in 0..TRIES {
-        let before = downs();
-        let started = Instant::now();
-        fleet[round % 5].pause();
-        thread::sleep(FREEZE);
-        fleet[round % 5].resume();
-        let frozen = started.elapsed();
+    let mut freezes = Freezes::new(fleet.len(), FREEZE_MAX);
+    while freezes.remaining() > 0 {
+        let (before, frozen) = (downs(), &fleet[freezes.remaining() - 1]);
+        let is_short = freezes.run(|| frozen.pause(), || frozen.resume());
         fleet.all_see_all();
-        if frozen <= FREEZE_MAX {
-            frozen_for_a_second += 1;
-            assert_eq!(downs(), before, "after {frozen:?}");
+        if is_short {
+            assert_eq!(downs(), before);
         }
-    }
-    if frozen_for_a_second == 0 {
-        peerage_tests::skip::skipped("this machine is too busy to freeze anything for a second");
     }
 }
 

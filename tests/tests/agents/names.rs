@@ -1,12 +1,9 @@
 //! Names: changed while the fleet runs, and settled where two nodes were given the same.
 
-use std::process::{Command, Stdio};
 use std::thread;
 
-use peerage_tests::agent::die_with_parent;
-use peerage_tests::command::clean;
 use peerage_tests::patience::{LATER, SOON, until};
-use peerage_tests::{Agent, Fleet, Ran, binary, command, skipped};
+use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
 /// How often two nodes are given one name at the same time.
@@ -161,41 +158,6 @@ fn what_every_host_is_called_and_what_reads_as_an_address_names_no_node() {
     ran.says(&["--name", "every host calls itself so"]);
 }
 
-/// The agent once did not start there, so a host that gets its name a moment later had no agent.
-#[test]
-fn an_agent_on_a_host_without_a_name_of_its_own_runs_and_says_what_to_do() {
-    let home = tempfile::tempdir().unwrap();
-    let socket = home.path().join("s");
-    let mut host = Command::new("unshare");
-    host.args(["--uts", "sh", "-c", "hostname localhost && exec \"$0\" \"$@\""]);
-    clean(&mut host);
-    let works = Command::new("unshare").args(["--uts", "hostname", "localhost"]).output();
-    if !works.is_ok_and(|output| output.status.success()) {
-        return skipped("only root can give a host another name (unshare, hostname)");
-    }
-    host.arg(binary::peerage()).args(["agent", "--listen", "127.0.0.1:0", "--socket"]);
-    host.arg(&socket).arg("--data-dir").arg(home.path().join("data")).stderr(Stdio::null());
-    die_with_parent(&mut host);
-    let mut host = host.spawn().unwrap();
-    let ask =
-        |args: &[&str]| Ran::run(command::peerage().arg("--socket").arg(&socket).args(args), "");
-
-    let status = || ask(&["status", "--json"]);
-    let status = until("it answers", SOON, status, |ran| ran.code == 0).json();
-    assert_eq!(status["node"]["name"], "localhost");
-    let notice = status["notices"][0].to_string();
-    assert!(notice.contains("every host calls itself so"), "{notice}");
-    ask(&["create", "north"]).exits(4).says(&["localhost", "hostnamectl set-hostname", "name ="]);
-    let fleet = Fleet::found(1);
-    let token = fleet[0].invite(json!({"uses": "any"}));
-    ask(&["join", &token, "--yes"]).exits(4).says(&["localhost", "peerage join --name"]);
-    ask(&["join", &token, "--yes", "--name", "web1"]).exits(0);
-    let notices = ask(&["status", "--json"]).exits(0).json()["notices"].clone();
-    assert_eq!(notices, json!([]), "it has a name now");
-    host.kill().unwrap();
-    host.wait().unwrap();
-}
-
 /// The names of the members, in order.
 fn names(agent: &Agent) -> Vec<String> {
     let members = agent.members();
@@ -203,4 +165,56 @@ fn names(agent: &Agent) -> Vec<String> {
         members.iter().map(|m| m["name"].as_str().unwrap_or_default().to_owned()).collect();
     names.sort();
     names
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use std::process::{Command, Stdio};
+
+    use peerage_tests::agent::die_with_parent;
+    use peerage_tests::command::clean;
+    use peerage_tests::{Ran, binary, command, require_programs, skipped};
+
+    use super::*;
+
+    /// The agent once did not start there, so a host that gets its name a moment later had no agent.
+    #[test]
+    fn an_agent_on_a_host_without_a_name_of_its_own_runs_and_says_what_to_do() {
+        let home = tempfile::tempdir().unwrap();
+        let socket = home.path().join("s");
+        let mut host = Command::new("unshare");
+        host.args(["--uts", "sh", "-c", "hostname localhost && exec \"$0\" \"$@\""]);
+        clean(&mut host);
+        require_programs(&["unshare", "hostname"]);
+        let works = Command::new("unshare").args(["--uts", "hostname", "localhost"]).output();
+        if !works.is_ok_and(|output| output.status.success()) {
+            return skipped("only root can give a host another name (unshare, hostname)");
+        }
+        host.arg(binary::peerage()).args(["agent", "--listen", "127.0.0.1:0", "--socket"]);
+        host.arg(&socket).arg("--data-dir").arg(home.path().join("data")).stderr(Stdio::null());
+        die_with_parent(&mut host);
+        let mut host = host.spawn().unwrap();
+        let ask = |args: &[&str]| {
+            Ran::run(command::peerage().arg("--socket").arg(&socket).args(args), "")
+        };
+
+        let status = || ask(&["status", "--json"]);
+        let status = until("it answers", SOON, status, |ran| ran.code == 0).json();
+        assert_eq!(status["node"]["name"], "localhost");
+        let notice = status["notices"][0].to_string();
+        assert!(notice.contains("every host calls itself so"), "{notice}");
+        ask(&["create", "north"]).exits(4).says(&[
+            "localhost",
+            "hostnamectl set-hostname",
+            "name =",
+        ]);
+        let fleet = Fleet::found(1);
+        let token = fleet[0].invite(json!({"uses": "any"}));
+        ask(&["join", &token, "--yes"]).exits(4).says(&["localhost", "peerage join --name"]);
+        ask(&["join", &token, "--yes", "--name", "web1"]).exits(0);
+        let notices = ask(&["status", "--json"]).exits(0).json()["notices"].clone();
+        assert_eq!(notices, json!([]), "it has a name now");
+        host.kill().unwrap();
+        host.wait().unwrap();
+    }
 }

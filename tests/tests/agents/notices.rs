@@ -1,11 +1,8 @@
 //! States that need a person: shown on every node, told when they begin and when they end, and in the
 //! log once.
 
-use std::fs;
-
-use peerage_tests::netlab::Trouble;
 use peerage_tests::patience::{LATER, SOON, until};
-use peerage_tests::{Agent, Fleet, Lab, Layout};
+use peerage_tests::{Agent, Fleet};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::{Value, json};
 
@@ -61,23 +58,6 @@ fn a_disk_that_takes_nothing_shows_on_all_nodes_and_once_in_the_log() {
     fleet[0].set("a/b", json!({ "x": 1 }));
 }
 
-#[test]
-fn a_node_with_a_full_disk_goes_on_relaying_for_two_that_are_apart() {
-    let Some(mut lab) = Lab::built(Layout::of(3)) else { return };
-    let fleet = Fleet::found_in(&lab);
-    fleet[0].set("a/large", json!({ "x": "y".repeat(FILE_BYTES as usize) }));
-    fleet.converged();
-    limit(&fleet[2], Resource::Fsize, Some(FILE_BYTES));
-    fleet[2].try_set("a/b", json!({ "x": 0 })).unwrap_err();
-    lab.trouble(Trouble::Apart(0, 1));
-
-    fleet[0].set("a/b", json!({ "x": 1 }));
-
-    until("it arrives", LATER, || fleet[1].fields("a/b"), |fields| fields["x"] == 1);
-    limit(&fleet[2], Resource::Fsize, None);
-    fleet.converged();
-}
-
 /// The seed had once admitted the joiner by the time that the joiner's disk was full, so the others
 /// had a member that nobody could ever reach.
 #[test]
@@ -101,29 +81,6 @@ fn who_cannot_keep_what_it_would_get_is_let_in_by_nobody() {
     fleet.converged();
 }
 
-/// The log once had ten lines a second, and nothing else told of the lack.
-#[test]
-fn used_up_descriptors_are_told_until_there_are_some_again() {
-    let agent = Agent::start("pve-1");
-    let open = fs::read_dir(format!("/proc/{}/fd", agent.pid())).unwrap().count() as u64;
-    limit(&agent, Resource::Nofile, Some(open + 1));
-
-    let notice = until("it shows", LATER, || notice(&agent, "descriptors"), Value::is_object);
-    assert!(notice["message"].as_str().unwrap().contains("file descriptors"), "{notice}");
-    // One connection too many is refused, and the log does not fill with it.
-    let waiting: Vec<_> = (0..4)
-        .filter_map(|_| std::os::unix::net::UnixStream::connect(agent.socket()).ok())
-        .collect();
-    drop(waiting);
-    limit(&agent, Resource::Nofile, Some(open * 10));
-    until("it is over", LATER, || self::notice(&agent, "descriptors"), Value::is_null);
-    let events = events(&agent, "descriptors");
-    assert_eq!(events.len(), 2, "{events:?}");
-    let log = agent.log();
-    let lines = log.lines().filter(|line| line.contains("WARN")).count();
-    assert_eq!(lines, 1, "{log}");
-}
-
 /// Sets the agent's limit of a resource of the host; `None` takes the limit away.
 fn limit(agent: &Agent, of: Resource, current: Option<u64>) {
     let pid = Pid::from_raw(agent.pid().cast_signed()).unwrap();
@@ -145,4 +102,54 @@ fn events(agent: &Agent, kind: &str) -> Vec<Value> {
     let told = agent.cli(&["events", "--json"]).exits(0).stdout;
     let events = told.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     events.filter(|event| event["kind"] == kind).collect()
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use std::fs;
+
+    use peerage_tests::netlab::Trouble;
+    use peerage_tests::{Lab, Layout};
+
+    use super::*;
+
+    #[test]
+    fn a_node_with_a_full_disk_goes_on_relaying_for_two_that_are_apart() {
+        let Some(mut lab) = Lab::built(Layout::of(3)) else { return };
+        let fleet = Fleet::found_in(&lab);
+        fleet[0].set("a/large", json!({ "x": "y".repeat(FILE_BYTES as usize) }));
+        fleet.converged();
+        limit(&fleet[2], Resource::Fsize, Some(FILE_BYTES));
+        fleet[2].try_set("a/b", json!({ "x": 0 })).unwrap_err();
+        lab.trouble(Trouble::Apart(0, 1));
+
+        fleet[0].set("a/b", json!({ "x": 1 }));
+
+        until("it arrives", LATER, || fleet[1].fields("a/b"), |fields| fields["x"] == 1);
+        limit(&fleet[2], Resource::Fsize, None);
+        fleet.converged();
+    }
+
+    /// The log once had ten lines a second, and nothing else told of the lack.
+    #[test]
+    fn used_up_descriptors_are_told_until_there_are_some_again() {
+        let agent = Agent::start("pve-1");
+        let open = fs::read_dir(format!("/proc/{}/fd", agent.pid())).unwrap().count() as u64;
+        limit(&agent, Resource::Nofile, Some(open + 1));
+
+        let notice = until("it shows", LATER, || notice(&agent, "descriptors"), Value::is_object);
+        assert!(notice["message"].as_str().unwrap().contains("file descriptors"), "{notice}");
+        // One connection too many is refused, and the log does not fill with it.
+        let waiting: Vec<_> = (0..4)
+            .filter_map(|_| std::os::unix::net::UnixStream::connect(agent.socket()).ok())
+            .collect();
+        drop(waiting);
+        limit(&agent, Resource::Nofile, Some(open * 10));
+        until("it is over", LATER, || self::notice(&agent, "descriptors"), Value::is_null);
+        let events = events(&agent, "descriptors");
+        assert_eq!(events.len(), 2, "{events:?}");
+        let log = agent.log();
+        let lines = log.lines().filter(|line| line.contains("WARN")).count();
+        assert_eq!(lines, 1, "{log}");
+    }
 }

@@ -1,9 +1,8 @@
 //! Every reason for which a node is not admitted: its cause is told, and nothing has changed.
 
-use peerage_tests::faketime::{self, MISSING};
 use peerage_tests::patience::{SOON, eventually, until};
 use peerage_tests::ports::Reserved;
-use peerage_tests::{Agent, Fleet, Ran, skipped};
+use peerage_tests::{Agent, Fleet, Ran};
 use serde_json::{Value, json};
 
 /// The exit code of a command that failed for a reason outside the agent.
@@ -192,19 +191,6 @@ fn a_node_that_cannot_be_dialled_back_is_refused_with_the_address_to_open() {
 }
 
 #[test]
-fn a_clock_that_is_two_minutes_off_is_refused() {
-    let Some(library) = faketime::library() else { return skipped(MISSING) };
-    let mut fleet = Fleet::start(1);
-    fleet[0].create("north");
-    let token = fleet[0].invite(json!({"uses": "any"}));
-    let mut joiner = Agent::named("pve-2").with_clock(&library);
-    joiner.set_clock("+120s");
-    joiner.restart();
-    fleet.push(joiner);
-    refused(&fleet, &token, &["clock"]);
-}
-
-#[test]
 fn an_unattended_join_that_is_refused_leaves_the_agent_up_and_says_why() {
     let founder = Agent::start("pve-1");
     founder.create("north");
@@ -259,4 +245,24 @@ fn seen(fleet: &Fleet) -> Vec<Value> {
 fn members(agent: &Agent) -> Value {
     let members = agent.client().get("members").unwrap_or_else(|_| json!([]));
     members.as_array().unwrap().iter().map(|m| json!([m["name"], m["id"]])).collect()
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use peerage_tests::faketime;
+
+    use super::*;
+
+    #[test]
+    fn a_clock_that_is_two_minutes_off_is_refused() {
+        let library = faketime::library();
+        let mut fleet = Fleet::start(1);
+        fleet[0].create("north");
+        let token = fleet[0].invite(json!({"uses": "any"}));
+        let mut joiner = Agent::named("pve-2").with_clock(&library);
+        joiner.set_clock("+120s");
+        joiner.restart();
+        fleet.push(joiner);
+        refused(&fleet, &token, &["clock"]);
+    }
 }

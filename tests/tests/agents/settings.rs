@@ -3,11 +3,9 @@
 use std::fs;
 use std::process::Command;
 use std::thread;
-use std::time::{Duration, Instant};
 
 use peerage_tests::patience::{LATER, SOON, eventually, until};
-use peerage_tests::soak::lasting;
-use peerage_tests::{Agent, Fleet, Lab, Layout, Ran, binary};
+use peerage_tests::{Agent, Fleet, Ran, binary};
 use serde_json::{Value, json};
 
 /// The exit code of a command that was done here, but did not reach all nodes that it waited for.
@@ -473,40 +471,6 @@ fn a_new_key_outlives_kills_at_each_step_and_the_removed_node_has_nothing_in_pla
     assert!(search("app/db") == 0 && search("hunter-") != 0);
 }
 
-/// Each of three nodes writes one field again and again, while they cannot reach each other.
-#[test]
-fn writers_that_hammer_one_field_across_a_partition_leave_one_value_and_few_conflicts() {
-    let Some(mut lab) = Lab::built(Layout::of(3)) else { return };
-    let fleet = Fleet::found_in(&lab);
-    fleet[0].cli(&["settings", "set", "app/counter", "n=0", "--wait", "all"]).exits(0);
-    lab.partition(&[&[0], &[1], &[2]]);
-    let lasts = lasting(Duration::from_secs(8), Duration::from_secs(60));
-    let written: Vec<usize> = thread::scope(|scope| {
-        let hammer = |agent: &Agent| {
-            let begun = Instant::now();
-            let mut count = 0;
-            while begun.elapsed() < lasts {
-                agent.set("app/counter", json!({"n": format!("{} {count}", agent.name())}));
-                count += 1;
-            }
-            count
-        };
-        let writers: Vec<_> =
-            fleet.iter().map(|agent| scope.spawn(move || hammer(agent))).collect();
-        writers.into_iter().map(|writer| writer.join().expect("it writes")).collect()
-    });
-    lab.heal();
-    fleet.all_see_all();
-    fleet.converged();
-    let last: Vec<String> =
-        fleet.iter().zip(&written).map(|(a, n)| format!("{} {}", a.name(), n - 1)).collect();
-    let shown = fleet[0].cli(&["settings", "get", "app/counter", "n"]).stdout;
-    assert!(last.iter().any(|value| value == shown.trim()), "{shown} is none of {last:?}");
-    let conflicts = fleet[1].cli(&["settings", "conflicts", "--json"]).json();
-    // The last value of each other side, however many it wrote.
-    assert_eq!(conflicts[0]["losers"].as_array().map(Vec::len), Some(2), "{conflicts:#}");
-}
-
 #[test]
 fn a_node_that_is_alone_reads_and_writes() {
     let mut fleet = Fleet::found(3);
@@ -545,4 +509,48 @@ fn apart<T>(fleet: &mut Fleet, here: impl Fn(&Agent) -> T, there: impl Fn(&Agent
     });
     fleet[0].restart();
     fleet.all_see_all();
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use std::time::{Duration, Instant};
+
+    use peerage_tests::soak::lasting;
+    use peerage_tests::{Lab, Layout};
+
+    use super::*;
+
+    /// Each of three nodes writes one field again and again, while they cannot reach each other.
+    #[test]
+    fn writers_that_hammer_one_field_across_a_partition_leave_one_value_and_few_conflicts() {
+        let Some(mut lab) = Lab::built(Layout::of(3)) else { return };
+        let fleet = Fleet::found_in(&lab);
+        fleet[0].cli(&["settings", "set", "app/counter", "n=0", "--wait", "all"]).exits(0);
+        lab.partition(&[&[0], &[1], &[2]]);
+        let lasts = lasting(Duration::from_secs(8), Duration::from_secs(60));
+        let written: Vec<usize> = thread::scope(|scope| {
+            let hammer = |agent: &Agent| {
+                let begun = Instant::now();
+                let mut count = 0;
+                while begun.elapsed() < lasts {
+                    agent.set("app/counter", json!({"n": format!("{} {count}", agent.name())}));
+                    count += 1;
+                }
+                count
+            };
+            let writers: Vec<_> =
+                fleet.iter().map(|agent| scope.spawn(move || hammer(agent))).collect();
+            writers.into_iter().map(|writer| writer.join().expect("it writes")).collect()
+        });
+        lab.heal();
+        fleet.all_see_all();
+        fleet.converged();
+        let last: Vec<String> =
+            fleet.iter().zip(&written).map(|(a, n)| format!("{} {}", a.name(), n - 1)).collect();
+        let shown = fleet[0].cli(&["settings", "get", "app/counter", "n"]).stdout;
+        assert!(last.iter().any(|value| value == shown.trim()), "{shown} is none of {last:?}");
+        let conflicts = fleet[1].cli(&["settings", "conflicts", "--json"]).json();
+        // The last value of each other side, however many it wrote.
+        assert_eq!(conflicts[0]["losers"].as_array().map(Vec::len), Some(2), "{conflicts:#}");
+    }
 }

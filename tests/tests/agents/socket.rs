@@ -1,17 +1,12 @@
 //! The socket and the command line as scripts meet them.
 
+use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
-use std::{env, fs};
 
 use peerage_tests::client::Events;
-use peerage_tests::command::clean;
 use peerage_tests::patience::{LATER, SOON};
-use peerage_tests::{Agent, Fleet, Ran, binary, command, skipped};
+use peerage_tests::{Agent, Fleet, Ran, binary, command};
 use serde_json::{Value, json};
-
-/// The user and group that are nobody on every Linux system.
-const NOBODY: &str = "65534";
 
 #[test]
 fn an_agent_that_cannot_be_reached_is_told_with_five() {
@@ -97,86 +92,6 @@ fn every_error_is_a_code_a_message_and_a_hint() {
         assert!(answer.body["message"].is_string(), "{method} {path}: {answer:?}");
         assert!(answer.body.get("hint").is_some(), "{method} {path}: {answer:?}");
     }
-}
-
-#[test]
-fn who_is_neither_root_nor_in_the_group_looks_but_does_not_touch() {
-    let mut agent = Agent::named("pve-1");
-    let Some(as_nobody) = nobody(&agent) else {
-        return skipped("only root can run a command as another user (setpriv)");
-    };
-    agent.restart();
-    agent.create("north");
-    let token = agent.invite(json!({"uses": "any"}));
-    agent.set("a/b", json!({"x": 1}));
-
-    as_nobody(&agent, &["status", "--json"]).exits(0);
-    assert_eq!(as_nobody(&agent, &["settings", "get", "a/b", "x"]).exits(0).stdout, "1\n");
-    for args in [
-        &["settings", "set", "a/b", "x=2"][..],
-        &["settings", "unset", "a/b"],
-        &["invite"],
-        &["leave"],
-        &["remove", "pve-1"],
-        &["create", "south"],
-        &["join", &token, "--yes"],
-        &["meet", &token],
-    ] {
-        as_nobody(&agent, args).exits(4);
-    }
-
-    assert_eq!(agent.fields("a/b"), json!({"x": 1}));
-    let invites = agent.client().get("invites").unwrap();
-    assert_eq!(invites.as_array().unwrap().len(), 1, "no secret was handed out: {invites}");
-}
-
-/// Such a user was once told to start the agent, which ran.
-#[test]
-fn who_may_not_reach_the_socket_is_told_so_and_how_it_may() {
-    let mut agent = Agent::named("pve-1");
-    let Some(as_nobody) = nobody(&agent) else {
-        return skipped("only root can run a command as another user (setpriv)");
-    };
-    agent.restart();
-    let socket = agent.socket();
-    let mode = |path: &std::path::Path, mode| {
-        fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
-    };
-    as_nobody(&agent, &["status"]).exits(0);
-
-    mode(&socket, 0o600);
-    let refused = as_nobody(&agent, &["status"]).exits(5);
-    refused.says(&["may not speak to the agent", "root (sudo)"]);
-    assert!(!refused.stderr.contains("systemctl"), "it runs: {}", refused.stderr);
-    mode(&socket, 0o666);
-
-    // The test's binary lies in the home of the first agent, so that the second's home may be
-    // closed.
-    let other = Agent::start("pve-2");
-    let folder = other.socket().parent().unwrap().to_owned();
-    mode(&folder, 0o700);
-    let refused = as_nobody(&other, &["status"]).exits(5);
-    refused.says(&["may not enter", folder.to_str().unwrap(), "root (sudo)"]);
-    assert!(!refused.stderr.contains("systemctl"), "it runs: {}", refused.stderr);
-}
-
-/// The command once said that there were no agent's data.
-#[test]
-fn who_may_not_look_into_a_data_folder_is_not_told_that_it_is_empty() {
-    let mut agent = Agent::named("pve-1");
-    let Some(as_nobody) = nobody(&agent) else {
-        return skipped("only root can run a command as another user (setpriv)");
-    };
-    agent.restart();
-    agent.stop();
-    let data = agent.data().to_str().unwrap().to_owned();
-    let reset =
-        |folder: &str| as_nobody(&agent, &["reset", "--identity", "--yes", "--data-dir", folder]);
-    reset(&data).exits(4).says(&["may not look into", &data, "root"]);
-    reset(&format!("{data}-2")).exits(3).says(&["there is no folder", "peerage config show"]);
-    let empty = agent.file("empty");
-    fs::create_dir(&empty).unwrap();
-    reset(empty.to_str().unwrap()).exits(3).says(&["no agent's data"]);
 }
 
 #[test]
@@ -268,23 +183,119 @@ fn keys(list: &Value) -> Vec<String> {
     first.map(|object| object.keys().cloned().collect()).unwrap_or_default()
 }
 
-/// How to run the command line as nobody; `None` where that cannot be done.
-fn nobody(agent: &Agent) -> Option<impl Fn(&Agent, &[&str]) -> Ran + use<>> {
-    // Nobody must reach the socket and the binary, whose folders may be closed to others.
-    let binary = agent.file("peerage");
-    fs::copy(binary::peerage(), &binary).ok()?;
-    let home = binary.parent()?;
-    fs::set_permissions(home, fs::Permissions::from_mode(0o755)).ok()?;
-    let setpriv = move |program: &std::path::Path| {
-        let mut command = Command::new("setpriv");
-        command.args(["--reuid", NOBODY, "--regid", NOBODY, "--clear-groups"]).arg(program);
-        command.env("HOME", env::temp_dir());
-        clean(&mut command);
-        command
-    };
-    let works = setpriv("true".as_ref()).output().is_ok_and(|output| output.status.success());
-    works.then_some(move |agent: &Agent, args: &[&str]| {
-        let mut command = setpriv(&binary);
-        Ran::run(command.arg("--socket").arg(agent.socket()).args(args), "")
-    })
+#[cfg(feature = "system")]
+mod system {
+    use std::env;
+    use std::process::Command;
+
+    use peerage_tests::command::clean;
+    use peerage_tests::{require_programs, skipped};
+
+    use super::*;
+
+    /// The user and group that are nobody on every Linux system.
+    const NOBODY: &str = "65534";
+
+    #[test]
+    fn who_is_neither_root_nor_in_the_group_looks_but_does_not_touch() {
+        let mut agent = Agent::named("pve-1");
+        let Some(as_nobody) = nobody(&agent) else {
+            return skipped("only root can run a command as another user (setpriv)");
+        };
+        agent.restart();
+        agent.create("north");
+        let token = agent.invite(json!({"uses": "any"}));
+        agent.set("a/b", json!({"x": 1}));
+
+        as_nobody(&agent, &["status", "--json"]).exits(0);
+        assert_eq!(as_nobody(&agent, &["settings", "get", "a/b", "x"]).exits(0).stdout, "1\n");
+        for args in [
+            &["settings", "set", "a/b", "x=2"][..],
+            &["settings", "unset", "a/b"],
+            &["invite"],
+            &["leave"],
+            &["remove", "pve-1"],
+            &["create", "south"],
+            &["join", &token, "--yes"],
+            &["meet", &token],
+        ] {
+            as_nobody(&agent, args).exits(4);
+        }
+
+        assert_eq!(agent.fields("a/b"), json!({"x": 1}));
+        let invites = agent.client().get("invites").unwrap();
+        assert_eq!(invites.as_array().unwrap().len(), 1, "no secret was handed out: {invites}");
+    }
+
+    /// Such a user was once told to start the agent, which ran.
+    #[test]
+    fn who_may_not_reach_the_socket_is_told_so_and_how_it_may() {
+        let mut agent = Agent::named("pve-1");
+        let Some(as_nobody) = nobody(&agent) else {
+            return skipped("only root can run a command as another user (setpriv)");
+        };
+        agent.restart();
+        let socket = agent.socket();
+        let mode = |path: &std::path::Path, mode| {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        };
+        as_nobody(&agent, &["status"]).exits(0);
+
+        mode(&socket, 0o600);
+        let refused = as_nobody(&agent, &["status"]).exits(5);
+        refused.says(&["may not speak to the agent", "root (sudo)"]);
+        assert!(!refused.stderr.contains("systemctl"), "it runs: {}", refused.stderr);
+        mode(&socket, 0o666);
+
+        // The test's binary lies in the home of the first agent, so that the second's home may be
+        // closed.
+        let other = Agent::start("pve-2");
+        let folder = other.socket().parent().unwrap().to_owned();
+        mode(&folder, 0o700);
+        let refused = as_nobody(&other, &["status"]).exits(5);
+        refused.says(&["may not enter", folder.to_str().unwrap(), "root (sudo)"]);
+        assert!(!refused.stderr.contains("systemctl"), "it runs: {}", refused.stderr);
+    }
+
+    /// The command once said that there were no agent's data.
+    #[test]
+    fn who_may_not_look_into_a_data_folder_is_not_told_that_it_is_empty() {
+        let mut agent = Agent::named("pve-1");
+        let Some(as_nobody) = nobody(&agent) else {
+            return skipped("only root can run a command as another user (setpriv)");
+        };
+        agent.restart();
+        agent.stop();
+        let data = agent.data().to_str().unwrap().to_owned();
+        let reset = |folder: &str| {
+            as_nobody(&agent, &["reset", "--identity", "--yes", "--data-dir", folder])
+        };
+        reset(&data).exits(4).says(&["may not look into", &data, "root"]);
+        reset(&format!("{data}-2")).exits(3).says(&["there is no folder", "peerage config show"]);
+        let empty = agent.file("empty");
+        fs::create_dir(&empty).unwrap();
+        reset(empty.to_str().unwrap()).exits(3).says(&["no agent's data"]);
+    }
+
+    /// How to run the command line as nobody; `None` where that cannot be done.
+    fn nobody(agent: &Agent) -> Option<impl Fn(&Agent, &[&str]) -> Ran + use<>> {
+        require_programs(&["setpriv"]);
+        // Nobody must reach the socket and the binary, whose folders may be closed to others.
+        let binary = agent.file("peerage");
+        fs::copy(binary::peerage(), &binary).unwrap();
+        let home = binary.parent().unwrap();
+        fs::set_permissions(home, fs::Permissions::from_mode(0o755)).unwrap();
+        let setpriv = move |program: &std::path::Path| {
+            let mut command = Command::new("setpriv");
+            command.args(["--reuid", NOBODY, "--regid", NOBODY, "--clear-groups"]).arg(program);
+            command.env("HOME", env::temp_dir());
+            clean(&mut command);
+            command
+        };
+        let works = setpriv("true".as_ref()).output().is_ok_and(|output| output.status.success());
+        works.then_some(move |agent: &Agent, args: &[&str]| {
+            let mut command = setpriv(&binary);
+            Ran::run(command.arg("--socket").arg(agent.socket()).args(args), "")
+        })
+    }
 }

@@ -10,7 +10,7 @@ use peerage_tests::http2::{Ill, requests};
 use peerage_tests::pages::{begin, secure, secure_with};
 use peerage_tests::patience::{LATER, until};
 use peerage_tests::process::rss_bytes;
-use peerage_tests::strangers::{Attack, MANY_SOURCES, STRANGERS_AT, UnderWay};
+use peerage_tests::strangers::{Attack, STRANGERS_AT, UnderWay};
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
@@ -80,21 +80,9 @@ fn silent_strangers_keep_nobody_out() {
     hold_out(Attack::Silence, 1);
 }
 
-/// Strangers once held every place for joiners, each address no more than one, and a node with an
-/// invitation found none.
-#[test]
-fn silent_strangers_of_many_addresses_keep_nobody_out() {
-    hold_out(Attack::Silence, MANY_SOURCES);
-}
-
 #[test]
 fn strangers_that_fill_their_windows_take_little_memory() {
     hold_out(Attack::Windows, 1);
-}
-
-#[test]
-fn strangers_of_many_addresses_that_fill_their_windows_take_little_memory() {
-    hold_out(Attack::Windows, MANY_SOURCES);
 }
 
 #[test]
@@ -103,18 +91,8 @@ fn strangers_that_begin_handshakes_keep_nobody_out() {
 }
 
 #[test]
-fn strangers_of_many_addresses_that_begin_handshakes_keep_nobody_out() {
-    hold_out(Attack::Handshakes, MANY_SOURCES);
-}
-
-#[test]
 fn strangers_with_made_up_invitations_keep_nobody_out_and_leave_few_lines() {
     hold_out(Attack::Requests, 1);
-}
-
-#[test]
-fn strangers_of_many_addresses_with_made_up_invitations_keep_nobody_out() {
-    hold_out(Attack::Requests, MANY_SOURCES);
 }
 
 /// A stranger that claims another's address makes the agent send to that address: at most three
@@ -175,4 +153,33 @@ fn requests_over_http_2_that_never_end_take_little_memory_and_hold_up_nobody_els
 #[test]
 fn answers_over_http_2_that_nobody_takes_take_little_memory_and_hold_up_nobody_else() {
     read_and_write_nothing(Ill::Unread);
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use peerage_tests::strangers::MANY_SOURCES;
+
+    use super::*;
+
+    /// Strangers once held every place for joiners, each address no more than one, and a node with an
+    /// invitation found none.
+    #[test]
+    fn silent_strangers_of_many_addresses_keep_nobody_out() {
+        hold_out(Attack::Silence, MANY_SOURCES);
+    }
+
+    #[test]
+    fn strangers_of_many_addresses_that_fill_their_windows_take_little_memory() {
+        hold_out(Attack::Windows, MANY_SOURCES);
+    }
+
+    #[test]
+    fn strangers_of_many_addresses_that_begin_handshakes_keep_nobody_out() {
+        hold_out(Attack::Handshakes, MANY_SOURCES);
+    }
+
+    #[test]
+    fn strangers_of_many_addresses_with_made_up_invitations_keep_nobody_out() {
+        hold_out(Attack::Requests, MANY_SOURCES);
+    }
 }

@@ -4,7 +4,6 @@ use std::net::UdpSocket;
 use std::time::Duration;
 use std::{fs, thread};
 
-use peerage_tests::hands::Hands;
 use peerage_tests::patience::{LATER, SOON, until};
 use peerage_tests::servers::{Protocol, Server};
 use peerage_tests::soak::lasting;
@@ -68,26 +67,6 @@ fn a_mail_server_that_was_away_gets_all_though_every_agent_was_killed_meanwhile(
     (0..40).for_each(|n| drop(mail.gets(&[&format!("app/n{n}: n by")])));
     is_well(&fleet, "notify/mail");
     println!("{} notifications of 40 events, in {} mails", mail.count(": n by"), mail.got().len());
-}
-
-#[test]
-fn another_node_takes_over_from_a_sender_that_does_not_get_through() {
-    let fleet = Fleet::found(2);
-    fleet[0].set("notify/mail", json!({"type": "sendmail", "mailto": ["ops@example.org"]}));
-    route(&fleet, json!({"target": ["mail"], "match-field": ["exact:path=app/x"]}));
-    fleet[0].set("app/x", json!({"n": 1}));
-    let fails = |agent: &Agent| agent.why_not_in_use("notify/mail").to_string().contains("hands");
-    let first =
-        until("the first sender fails", SOON, || fleet.iter().position(fails), Option::is_some);
-
-    let other = &fleet[1 - first.expect("it was just found")];
-    let list = format!("[command.sendmail]\nrun = ['tee', '-a', {:?}]\n", other.file("mail"));
-    let _hands = Hands::beside(other, &list);
-
-    let mail = || fs::read_to_string(other.file("mail")).unwrap_or_default();
-    until("the other one sends", 2 * LATER, mail, |mail| mail.contains("To: ops@example.org\n"));
-    is_well(&fleet, "notify/mail");
-    assert_eq!(mail().matches("app/x: n by").count(), 1);
 }
 
 #[test]
@@ -207,5 +186,35 @@ fn route(fleet: &Fleet, mut matcher: Value) {
 fn is_well(fleet: &Fleet, path: &str) {
     for agent in fleet.iter() {
         until("nothing fails or waits", LATER, || agent.why_not_in_use(path), Value::is_null);
+    }
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use peerage_tests::hands::Hands;
+
+    use super::*;
+
+    #[test]
+    fn another_node_takes_over_from_a_sender_that_does_not_get_through() {
+        let fleet = Fleet::found(2);
+        fleet[0].set("notify/mail", json!({"type": "sendmail", "mailto": ["ops@example.org"]}));
+        route(&fleet, json!({"target": ["mail"], "match-field": ["exact:path=app/x"]}));
+        fleet[0].set("app/x", json!({"n": 1}));
+        let fails =
+            |agent: &Agent| agent.why_not_in_use("notify/mail").to_string().contains("hands");
+        let first =
+            until("the first sender fails", SOON, || fleet.iter().position(fails), Option::is_some);
+
+        let other = &fleet[1 - first.expect("it was just found")];
+        let list = format!("[command.sendmail]\nrun = ['tee', '-a', {:?}]\n", other.file("mail"));
+        let _hands = Hands::beside(other, &list);
+
+        let mail = || fs::read_to_string(other.file("mail")).unwrap_or_default();
+        until("the other one sends", 2 * LATER, mail, |mail| {
+            mail.contains("To: ops@example.org\n")
+        });
+        is_well(&fleet, "notify/mail");
+        assert_eq!(mail().matches("app/x: n by").count(), 1);
     }
 }

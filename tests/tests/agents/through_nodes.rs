@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use peerage_tests::Fleet;
 use peerage_tests::patience::{LATER, until};
-use peerage_tests::{Agent, Fleet, Lab, Layout};
 
 /// What a node that does not answer may cost a caller: two seconds, and what a busy machine adds.
 const TOLD_WITHIN: Duration = Duration::from_secs(6);
@@ -48,75 +48,84 @@ fn who_belongs_is_decided_on_a_node_itself_and_not_through_it() {
     fleet.all_see_all();
 }
 
-/// What a user may do, as a node says.
-fn may(agent: &Agent, user: &str, right: &str) -> bool {
-    let told = agent.cli(&["user", "can", user, right, "/settings/dns", "--json"]);
-    told.code == 0 && told.json()["allowed"] == true
-}
+#[cfg(feature = "system")]
+mod system {
+    use peerage_tests::{Agent, Lab, Layout};
 
-#[test]
-fn of_rights_that_two_sides_decided_apart_the_reading_that_allows_less_counts() {
-    let Some(mut lab) = Lab::built(Layout::of(4)) else { return };
-    let fleet = Fleet::found_in(&lab);
-    let run = |node: usize, words: &str| {
-        let words: Vec<&str> = words.split(' ').collect();
-        fleet[node].cli(&words).exits(0)
-    };
-    for words in [
-        "group add editors",
-        "grant add --to group:editors --role SettingsEditor --path /",
-        "user add ada --group editors",
-        "user add bob --group editors",
-        "user add eve --group editors",
-    ] {
-        run(0, words);
-    }
-    let token = run(0, "token create ci --user bob --scope SettingsEditor@/ --json").json();
-    let id = token["about"]["id"].as_str().expect("a token has an id").to_owned();
-    for agent in fleet.iter() {
-        until("all know eve", LATER, || may(agent, "eve", "settings.modify"), |may| *may);
-    }
+    use super::*;
 
-    let sides: [&[usize]; 2] = [&[0, 1], &[2, 3]];
-    lab.partition(&sides);
-    // One side takes ada out, the other takes her out and in again, and notes something about her.
-    run(0, "user set ada --quit editors");
-    run(2, "user set ada --quit editors");
-    run(2, "user set ada --join editors");
-    run(2, "user set ada --comment fine");
-    // One side removes bob, the other gives him more.
-    run(0, "user remove bob");
-    run(2, "grant add --to user:bob --role Administrator --path /");
-    // One side forbids eve everything, the other grants it, for a while.
-    run(0, "grant add --to user:eve --role Administrator --path / --forbid");
-    run(2, "grant add --to user:eve --role Administrator --path / --until 2h");
-    // Both add a user of one name.
-    run(0, "user add zoe --comment first");
-    run(2, "user add Zoe --comment second");
-    assert!(may(&fleet[3], "ada", "settings.modify") && may(&fleet[3], "bob", "settings.modify"));
-    lab.heal();
-
-    fleet.all_see_all();
-    fleet.converged();
-    for agent in fleet.iter() {
-        for user in ["ada", "bob", "eve"] {
-            let name = agent.name();
-            until(
-                &format!("{name}: {user} may not"),
-                LATER,
-                || may(agent, user, "settings.modify"),
-                |may| !*may,
-            );
-        }
-        let users = agent.cli(&["user", "list", "--json"]).exits(0).json();
-        let named = |comment: &str| {
-            let users = users.as_array().expect("a list");
-            let user = users.iter().find(|user| user["comment"] == comment);
-            user.map(|user| user["name"].as_str().unwrap_or_default().to_owned())
+    #[test]
+    fn of_rights_that_two_sides_decided_apart_the_reading_that_allows_less_counts() {
+        let Some(mut lab) = Lab::built(Layout::of(4)) else { return };
+        let fleet = Fleet::found_in(&lab);
+        let run = |node: usize, words: &str| {
+            let words: Vec<&str> = words.split(' ').collect();
+            fleet[node].cli(&words).exits(0)
         };
-        assert_eq!(named("first").as_deref(), Some("zoe"), "{users}");
-        assert!(named("second").is_some_and(|name| name.starts_with("Zoe~")), "{users}");
-        let tokens = agent.cli(&["token", "list", "--json"]).exits(0).stdout;
-        assert!(!tokens.contains(&id), "bob's token ended with him: {tokens}");
+        for words in [
+            "group add editors",
+            "grant add --to group:editors --role SettingsEditor --path /",
+            "user add ada --group editors",
+            "user add bob --group editors",
+            "user add eve --group editors",
+        ] {
+            run(0, words);
+        }
+        let token = run(0, "token create ci --user bob --scope SettingsEditor@/ --json").json();
+        let id = token["about"]["id"].as_str().expect("a token has an id").to_owned();
+        for agent in fleet.iter() {
+            until("all know eve", LATER, || may(agent, "eve", "settings.modify"), |may| *may);
+        }
+
+        let sides: [&[usize]; 2] = [&[0, 1], &[2, 3]];
+        lab.partition(&sides);
+        // One side takes ada out, the other takes her out and in again, and notes something about her.
+        run(0, "user set ada --quit editors");
+        run(2, "user set ada --quit editors");
+        run(2, "user set ada --join editors");
+        run(2, "user set ada --comment fine");
+        // One side removes bob, the other gives him more.
+        run(0, "user remove bob");
+        run(2, "grant add --to user:bob --role Administrator --path /");
+        // One side forbids eve everything, the other grants it, for a while.
+        run(0, "grant add --to user:eve --role Administrator --path / --forbid");
+        run(2, "grant add --to user:eve --role Administrator --path / --until 2h");
+        // Both add a user of one name.
+        run(0, "user add zoe --comment first");
+        run(2, "user add Zoe --comment second");
+        assert!(
+            may(&fleet[3], "ada", "settings.modify") && may(&fleet[3], "bob", "settings.modify")
+        );
+        lab.heal();
+
+        fleet.all_see_all();
+        fleet.converged();
+        for agent in fleet.iter() {
+            for user in ["ada", "bob", "eve"] {
+                let name = agent.name();
+                until(
+                    &format!("{name}: {user} may not"),
+                    LATER,
+                    || may(agent, user, "settings.modify"),
+                    |may| !*may,
+                );
+            }
+            let users = agent.cli(&["user", "list", "--json"]).exits(0).json();
+            let named = |comment: &str| {
+                let users = users.as_array().expect("a list");
+                let user = users.iter().find(|user| user["comment"] == comment);
+                user.map(|user| user["name"].as_str().unwrap_or_default().to_owned())
+            };
+            assert_eq!(named("first").as_deref(), Some("zoe"), "{users}");
+            assert!(named("second").is_some_and(|name| name.starts_with("Zoe~")), "{users}");
+            let tokens = agent.cli(&["token", "list", "--json"]).exits(0).stdout;
+            assert!(!tokens.contains(&id), "bob's token ended with him: {tokens}");
+        }
+    }
+
+    /// What a user may do, as a node says.
+    fn may(agent: &Agent, user: &str, right: &str) -> bool {
+        let told = agent.cli(&["user", "can", user, right, "/settings/dns", "--json"]);
+        told.code == 0 && told.json()["allowed"] == true
     }
 }

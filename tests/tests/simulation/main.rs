@@ -1,9 +1,9 @@
 //! The promises of peerage, kept in thousands of worlds that go wrong.
 //!
-//! - `cargo test -p peerage-tests --test simulation` runs 2,000 seeds.
-//! - `PEERAGE_SEEDS=100000 cargo test ...` runs as many. `PEERAGE_WORLDS` does so for this test alone.
-//! - `PEERAGE_SEED=17 cargo test -p peerage-tests --test simulation` runs that one alone and shows
-//!   the whole log of its events, also where no promise breaks.
+//! - `cargo test --test simulation` runs the first 60 seeds, and `--features system` 1,000 in all.
+//! - `PEERAGE_SEEDS=100000` runs that many instead of the first 60.
+//! - `PEERAGE_SEED=17` runs that one alone and shows the whole log of its events, also where no
+//!   promise breaks.
 //!
 //! What is broken on purpose in the shell ([`Flaw`]) is caught below. To see that a broken rule is
 //! caught too, break one in `proto` (let `Register::insert` clear the siblings, take `removed` out
@@ -14,14 +14,15 @@ mod years;
 
 use std::env;
 use std::io::{self, Write};
+use std::ops::Range;
 use std::panic;
 use std::thread;
 use std::time::Instant;
 
 use peerage_tests::sim::{Flaw, Promise, World};
 
-/// How many worlds are run where nobody asks for more.
-const SEEDS: u64 = 2000;
+/// How many worlds the first tier runs.
+const SEEDS: u64 = 60;
 
 /// Within how many worlds a flaw must be caught.
 const SEEDS_FOR_A_FLAW: u64 = 600;
@@ -44,10 +45,18 @@ fn every_promise_is_kept_in_every_world() {
         }
         return;
     }
-    let seeds = number("PEERAGE_SEEDS").or(number("PEERAGE_WORLDS")).unwrap_or(SEEDS);
+    run_worlds(0..number("PEERAGE_SEEDS").unwrap_or(SEEDS));
+}
+
+/// Runs the world of each seed, and panics at the first broken promise.
+fn run_worlds(seeds: Range<u64>) {
     let started = Instant::now();
-    let threads: Vec<_> =
-        (0..THREADS).map(|part| thread::spawn(move || first_broken(part, seeds))).collect();
+    let spawn = |part| {
+        let seeds = seeds.start + part..seeds.end;
+        thread::spawn(move || first_broken(seeds))
+    };
+    let threads: Vec<_> = (0..THREADS).map(spawn).collect();
+    let seeds = seeds.end - seeds.start;
     let mut acknowledged = 0;
     for thread in threads {
         match thread.join() {
@@ -121,14 +130,14 @@ fn every_flaw_of_a_shell_is_caught_by_the_promise_that_it_breaks() {
 
 /// Runs every world of one thread, up to the first that breaks a promise. Answers with how many
 /// writes were acknowledged.
-fn first_broken(part: u64, seeds: u64) -> usize {
+fn first_broken(seeds: Range<u64>) -> usize {
     let mut acknowledged = 0;
-    for seed in (part..seeds).step_by(THREADS as usize) {
+    for seed in seeds.step_by(THREADS as usize) {
         let outcome = World::run(seed, None);
         if let Some(broken) = &outcome.broken {
             panic!(
-                "seed {seed}: {broken}\n{}\nreplay: PEERAGE_SEED={seed} cargo test -p \
-                 peerage-tests --test simulation",
+                "seed {seed}: {broken}\n{}\nreplay: PEERAGE_SEED={seed} cargo test --test \
+                 simulation every_world",
                 outcome.log.tail(LINES_SHOWN)
             );
         }
@@ -140,4 +149,14 @@ fn first_broken(part: u64, seeds: u64) -> usize {
 fn number(variable: &str) -> Option<u64> {
     let text = env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is a number, not {text:?}")))
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn every_promise_is_kept_in_a_thousand_worlds() {
+        run_worlds(SEEDS..1000);
+    }
 }

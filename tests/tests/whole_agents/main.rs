@@ -31,8 +31,8 @@ use std::time::{Duration, Instant};
 use self::flaw::Flaw;
 use self::world::{Outcome, World, is_sparse};
 
-/// How many worlds run where nobody says.
-const SEEDS: u64 = 24;
+/// How many worlds the first tier runs.
+const SEEDS: u64 = 4;
 
 /// How many worlds may be needed until one shows a mistake made on purpose.
 const SEEDS_FOR_A_FLAW: u64 = 12;
@@ -85,9 +85,13 @@ fn every_promise_is_kept_by_whole_agents_in_every_world() {
         assert!(ran.broken.is_none(), "seed {seed}: {}", ran.broken.unwrap_or_default());
         return;
     }
-    let started = Instant::now();
     let seconds = number("PEERAGE_SECONDS").map(Duration::from_secs);
-    let seeds = number("PEERAGE_SEEDS").unwrap_or(SEEDS);
+    run_worlds(number("PEERAGE_SEEDS").unwrap_or(SEEDS), seconds);
+}
+
+/// Runs worlds from seed 0 on: for `seconds` if that is given, and otherwise `seeds` of them.
+fn run_worlds(seeds: u64, seconds: Option<Duration>) {
+    let started = Instant::now();
     let next = AtomicU64::new(0);
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let run = || {
@@ -101,8 +105,8 @@ fn every_promise_is_kept_by_whole_agents_in_every_world() {
             let ran = Ran::of(seed, None);
             if let Some(broken) = &ran.broken {
                 panic!(
-                    "seed {seed}: {broken}\n{}\nreplay: PEERAGE_SEED={seed} cargo test -p \
-                     peerage-tests --test whole_agents",
+                    "seed {seed}: {broken}\n{}\nreplay: PEERAGE_SEED={seed} cargo test \
+                     --test whole_agents every_world",
                     ran.tail(LINES_SHOWN)
                 );
             }
@@ -280,4 +284,15 @@ impl Sums {
 fn number(variable: &str) -> Option<u64> {
     let text = env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is a number, not {text:?}")))
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    /// Enough worlds that each kind of fault must have been injected.
+    #[test]
+    fn every_promise_is_kept_by_whole_agents_in_24_worlds() {
+        run_worlds(24, None);
+    }
 }

@@ -141,7 +141,10 @@ fn drain(page: &mut Secure) {
 
 /// From a sign-in link to the page, and to the first paint, in a real browser.
 fn browsing(agent: &Agent, cell: &mut impl FnMut(&str, String)) {
-    let Some(mut browser) = Browser::start() else { return };
+    if !peerage_tests::skip::is_installed("chromedriver") {
+        return eprintln!("  not measured: chromedriver is not installed");
+    }
+    let mut browser = Browser::start();
     let (mut links, mut paints) = (Vec::new(), Vec::new());
     for _ in 0..VISITS {
         let begun = Instant::now();

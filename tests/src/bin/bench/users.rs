@@ -3,10 +3,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use peerage_tests::Agent;
 use peerage_tests::figures::quantile;
 use peerage_tests::process::rss_bytes;
 use peerage_tests::users::{User, is_answered};
-use peerage_tests::{Agent, skipped};
 use serde_json::json;
 
 use super::{GIVE_UP, median_ms};
@@ -23,7 +23,7 @@ const DOCUMENT_BYTES: usize = 900_000;
 /// Measures both kinds of users on an agent whose Data Center has nothing else.
 pub(crate) fn users(runs: usize, cell: &mut impl FnMut(&str, String)) {
     let Some(other) = User::nth(USERS) else {
-        return skipped("only root can be other users of the host");
+        return eprintln!("  not measured: only root can be other users of the host");
     };
     let agent = Agent::start("pve-1");
     User::let_all_in(&agent);

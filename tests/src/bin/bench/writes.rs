@@ -135,7 +135,9 @@ pub(crate) fn beside_an_older_version(
     runs: usize,
     cell: &mut impl FnMut(&str, String),
 ) {
-    let Some(older) = binary::old() else { return };
+    let Some(older) = binary::old() else {
+        return eprintln!("  not measured: PEERAGE_OLD_BIN is not set");
+    };
     let rate_of = |program: &Path| {
         let agent = |i| Agent::named(&format!("pve-{i}")).of_binary(program);
         let fleet = Fleet::found_of((1..=nodes).map(agent).collect());

@@ -7,7 +7,8 @@ use std::process::Command;
 use std::time::Instant;
 
 use peerage_tests::Ran;
-use peerage_tests::acme::{Site, are_installed};
+use peerage_tests::acme::Site;
+use peerage_tests::require_programs;
 
 use crate::Row;
 
@@ -18,7 +19,8 @@ const CLIENTS: [(&str, Client); 3] = [("peerage", peerage), ("lego", lego), ("ce
 
 /// The clients take turns, since the speed of a shared machine changes from one minute to the next.
 pub(crate) fn times(runs: usize) -> Option<Vec<Row>> {
-    let site = are_installed(&["lego", "certbot"]).then(|| Site::of(3))??;
+    require_programs(&["lego", "certbot"]);
+    let site = Site::of(3)?;
     let directory = site.register_directly("direct");
     let mut rows = CLIENTS.map(|(name, _)| Row {
         name: format!("an order by {name}"),

@@ -2,9 +2,10 @@
 
 mod engines;
 mod maintenance;
-mod pages;
 mod power;
 mod sharing;
+#[cfg(feature = "system")]
+mod system;
 
 use peerage_tests::dockerd::Dockerd;
 use peerage_tests::patience::{LATER, until};

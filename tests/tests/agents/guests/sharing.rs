@@ -5,8 +5,6 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 use std::time::Duration;
 
-use peerage_proto::guests::{KEEPERS, keepers};
-use peerage_proto::id::NodeId;
 use peerage_tests::dockerd::Dockerd;
 use peerage_tests::patience::{LATER, SOON, until};
 use peerage_tests::sim::keepers::cost;
@@ -80,55 +78,6 @@ fn who_watches_on_another_node_is_told_of_each_change() {
 }
 
 #[test]
-fn the_guests_of_a_dead_node_are_shown_by_its_keepers_and_then_by_the_next_ones() {
-    let dockerd = Dockerd::with(&["web"]);
-    let others = (2..=7).map(|number| Agent::named(&format!("pve-{number}")));
-    let mut fleet = Fleet::found_of([dockerd.agent("pve-1")].into_iter().chain(others).collect());
-    let ids: Vec<NodeId> = fleet
-        .iter()
-        .map(|it| it.status()["node"]["id"].as_str().unwrap().parse().unwrap())
-        .collect();
-    let ranked = keepers(ids[0], ids.clone(), ids.len()).into_iter();
-    let ranked: Vec<usize> =
-        ranked.map(|id| ids.iter().position(|it| *it == id).unwrap()).collect();
-    let (first, next) = ranked.split_at(KEEPERS);
-    let keep = |fleet: &Fleet, all: &[usize]| {
-        for agent in all.iter().map(|at| &fleet[*at]) {
-            let kept = || {
-                String::from_utf8_lossy(
-                    &fs::read(agent.data().join("guests/kept.v1")).unwrap_or_default(),
-                )
-                .into_owned()
-            };
-            until("a keeper has it on its disk", LATER, kept, |kept| kept.contains("web"));
-        }
-    };
-    let is_old = |web: &Value| {
-        web["state"] == "unknown" && web["engine_state"] == "running" && web["age_s"].is_number()
-    };
-    keep(&fleet, first);
-
-    // Nobody has looked so far, so only the keepers know.
-    fleet.kill(&[0]);
-    shows(&fleet[first[0]], "web", is_old);
-    fleet.kill(&first[..2]);
-    keep(&fleet, &next[..2]);
-    fleet.kill(&first[2..]);
-    keep(&fleet, next);
-    shows(&fleet[next[2]], "web", is_old);
-    run(&fleet[next[2]], "guest stop pve-1/web").exits(5).says(&["pve-1 does not answer"]);
-
-    // The keepers have it on their disks.
-    fleet.kill(next);
-    next.iter().for_each(|at| fleet[*at].restart());
-    shows(&fleet[next[0]], "web", is_old);
-
-    dockerd.set("web", "paused");
-    fleet[0].restart();
-    shows(&fleet[next[0]], "web", |web| web["state"] == "paused" && web["age_s"].is_null());
-}
-
-#[test]
 fn guests_that_nobody_alive_knows_are_told_as_not_known() {
     let (mut fleet, _dockerd) = pair(&["web"]);
     fleet.kill(&[0, 1]);
@@ -165,4 +114,64 @@ fn keepers_cost_a_node_the_same_little_among_1000_nodes_as_among_10() {
         "{few:?} {many:?}"
     );
     assert!(many.bytes_per_second > 0.0 && many.kept_max <= 15, "{many:?}");
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use peerage_proto::guests::{KEEPERS, keepers};
+    use peerage_proto::id::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn the_guests_of_a_dead_node_are_shown_by_its_keepers_and_then_by_the_next_ones() {
+        let dockerd = Dockerd::with(&["web"]);
+        let others = (2..=7).map(|number| Agent::named(&format!("pve-{number}")));
+        let mut fleet =
+            Fleet::found_of([dockerd.agent("pve-1")].into_iter().chain(others).collect());
+        let ids: Vec<NodeId> = fleet
+            .iter()
+            .map(|it| it.status()["node"]["id"].as_str().unwrap().parse().unwrap())
+            .collect();
+        let ranked = keepers(ids[0], ids.clone(), ids.len()).into_iter();
+        let ranked: Vec<usize> =
+            ranked.map(|id| ids.iter().position(|it| *it == id).unwrap()).collect();
+        let (first, next) = ranked.split_at(KEEPERS);
+        let keep = |fleet: &Fleet, all: &[usize]| {
+            for agent in all.iter().map(|at| &fleet[*at]) {
+                let kept = || {
+                    String::from_utf8_lossy(
+                        &fs::read(agent.data().join("guests/kept.v1")).unwrap_or_default(),
+                    )
+                    .into_owned()
+                };
+                until("a keeper has it on its disk", LATER, kept, |kept| kept.contains("web"));
+            }
+        };
+        let is_old = |web: &Value| {
+            web["state"] == "unknown"
+                && web["engine_state"] == "running"
+                && web["age_s"].is_number()
+        };
+        keep(&fleet, first);
+
+        // Nobody has looked so far, so only the keepers know.
+        fleet.kill(&[0]);
+        shows(&fleet[first[0]], "web", is_old);
+        fleet.kill(&first[..2]);
+        keep(&fleet, &next[..2]);
+        fleet.kill(&first[2..]);
+        keep(&fleet, next);
+        shows(&fleet[next[2]], "web", is_old);
+        run(&fleet[next[2]], "guest stop pve-1/web").exits(5).says(&["pve-1 does not answer"]);
+
+        // The keepers have it on their disks.
+        fleet.kill(next);
+        next.iter().for_each(|at| fleet[*at].restart());
+        shows(&fleet[next[0]], "web", is_old);
+
+        dockerd.set("web", "paused");
+        fleet[0].restart();
+        shows(&fleet[next[0]], "web", |web| web["state"] == "paused" && web["age_s"].is_null());
+    }
 }

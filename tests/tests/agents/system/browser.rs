@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use peerage_tests::acme::Site;
 use peerage_tests::browser::{Look, pictures};
 use peerage_tests::patience::{LATER, SOON, until};
-use peerage_tests::{Agent, Browser, Fleet, skipped};
+use peerage_tests::{Agent, Browser, Fleet};
 use serde_json::json;
 
 /// The pages of a member. The first six are looked at in every way also where time is short.
@@ -56,7 +56,7 @@ const PASSWORD: &str = "violet tram under cheese";
 #[test]
 fn two_fresh_hosts_become_one_data_center_by_clicking() {
     let (first, second) = (Agent::start("pve-1"), Agent::start("pve-2"));
-    let Some(mut browser) = Browser::before(&first) else { return };
+    let mut browser = Browser::before(&first);
     browser.picture("start-plain");
     browser.type_into("#name", "Harbour Lab");
     browser.click("form[action='/create'] button");
@@ -92,7 +92,7 @@ fn a_host_that_would_not_be_let_in_learns_why_before_it_joins() {
     let (first, second) = (Agent::start("pve-1"), Agent::start("pve-1"));
     first.create("Harbour Lab");
     let token = first.invite(json!({}));
-    let Some(browser) = Browser::before(&second) else { return };
+    let browser = Browser::before(&second);
     browser.type_into("#token", &token);
     browser.click("form[action='/join'] button");
     let failing = browser.shows(".checks .failing", "The name is free");
@@ -137,11 +137,8 @@ fn every_page_is_whole_in_every_look_and_hinders_nobody() {
     ] {
         fleet[0].cli(&words.split(' ').collect::<Vec<_>>()).exits(0);
     }
-    let Some(browser) = Browser::before(&fleet[0]) else { return };
+    let browser = Browser::before(&fleet[0]);
     let is_full = std::env::var_os("PEERAGE_FULL").is_some();
-    if std::env::var_os("PEERAGE_AXE").is_none() {
-        skipped("PEERAGE_AXE does not name axe-core's axe.min.js, to look for barriers with");
-    }
     let mut faults = Vec::new();
     for look in Look::ALL {
         browser.look(look);
@@ -171,7 +168,7 @@ fn faults_of(browser: &Browser, look: Look) -> Vec<String> {
     // Without scripts nothing more can be asked of the page.
     if look != Look::NoScript {
         faults.extend(Some(small_targets(browser)).filter(|targets| !targets.is_empty()));
-        faults.extend(browser.barriers().unwrap_or_default());
+        faults.extend(browser.barriers());
     }
     faults
 }
@@ -195,7 +192,7 @@ fn small_targets(browser: &Browser) -> String {
 #[test]
 fn a_change_elsewhere_shows_at_once_and_disturbs_nobody_who_types() {
     let fleet = furnished();
-    let Some(browser) = Browser::before(&fleet[0]) else { return };
+    let browser = Browser::before(&fleet[0]);
     browser.open("/settings/storages/nas1");
     browser.type_into("[id='field-server']", "-half");
     let nodes = || browser.run("return document.querySelectorAll('*').length").as_u64();
@@ -234,7 +231,7 @@ fn a_change_elsewhere_shows_at_once_and_disturbs_nobody_who_types() {
 #[test]
 fn a_change_is_shown_before_it_is_made_and_can_be_undone_after() {
     let fleet = furnished();
-    let Some(browser) = Browser::before(&fleet[0]) else { return };
+    let browser = Browser::before(&fleet[0]);
     browser.open("/settings/storages/nas1");
     browser.fill("[id='field-server']", "192.0.2.7");
     browser.click(".foot .btn.primary");
@@ -273,7 +270,7 @@ fn a_node_that_is_gone_is_said_to_be_so_and_is_followed_again_when_it_is_back() 
     fleet[0].stop();
     fleet[0].restart();
     // The session of a user lasts longer than the agent, unlike that of a sign-in link.
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     fleet[0].cli_with(&["user", "add", "ada", "--password-stdin"], PASSWORD).exits(0);
     fleet[0]
         .cli(&["grant", "add", "--to", "user:ada", "--role", "Auditor", "--path", "/"])
@@ -299,7 +296,7 @@ fn a_node_that_is_gone_is_said_to_be_so_and_is_followed_again_when_it_is_back() 
 #[test]
 fn pairs_without_a_connection_are_measured_by_a_click_on_the_map() {
     let fleet = Fleet::sparse(10);
-    let Some(browser) = Browser::before(&fleet[0]) else { return };
+    let browser = Browser::before(&fleet[0]);
     browser.open("/reachability");
     browser.shows("main", "not measured");
     let button = "a[href*='measure=true']";
@@ -313,7 +310,7 @@ fn pairs_without_a_connection_are_measured_by_a_click_on_the_map() {
 fn who_may_only_look_finds_no_buttons_and_loses_the_page_with_the_right() {
     let fleet = furnished();
     fleet[0].cli_with(&["user", "passwd", "ada", "--password-stdin"], PASSWORD).exits(0);
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     browser.sign_in_as(&fleet[0], "ada", PASSWORD);
     for path in ["/nodes", "/nodes/pve-2", "/settings/storages/nas1", "/conflicts"] {
         browser.open(path);
@@ -337,7 +334,7 @@ fn who_may_only_look_finds_no_buttons_and_loses_the_page_with_the_right() {
 #[test]
 fn an_administrator_sees_the_pages_as_another_user_and_changes_nothing_so() {
     let fleet = furnished();
-    let Some(browser) = Browser::before(&fleet[0]) else { return };
+    let browser = Browser::before(&fleet[0]);
     browser.open("/permissions?user=ada&right=settings.modify&path=/settings/storages");
     browser.shows(".notice", "No.");
     browser.click("form[action='/eyes'] button");
@@ -355,7 +352,7 @@ fn an_administrator_sees_the_pages_as_another_user_and_changes_nothing_so() {
 #[test]
 fn everything_is_reached_by_the_keyboard_alone() {
     let fleet = Fleet::found(2);
-    let Some(browser) = Browser::before(&fleet[0]) else { return };
+    let browser = Browser::before(&fleet[0]);
     let focused = || {
         let script = "const at = document.activeElement; return at.textContent.trim() || at.name";
         browser.run(script).as_str().unwrap_or_default().to_owned()
@@ -392,7 +389,7 @@ fn two_edits_that_contradict_each_other_are_settled_by_clicking() {
     fleet[1].restart();
     fleet[1].set("storages/nas1", json!({"server": "192.0.2.92"}));
     fleet[0].restart();
-    let Some(browser) = Browser::before(&fleet[0]) else { return };
+    let browser = Browser::before(&fleet[0]);
     browser.shows_within(LATER, ".tabs .n", "1");
     browser.open("/settings/storages/nas1");
     browser.shows(".field .conflict", "in conflict");
@@ -419,7 +416,7 @@ fn who_may_change_one_document_alone_lands_where_it_is() {
     agent.cli_with(&["user", "add", "ada", "--password-stdin"], PASSWORD).exits(0);
     let grant = "grant add --to user:ada --role SettingsEditor --path /settings/storages";
     agent.cli(&grant.split(' ').collect::<Vec<_>>()).exits(0);
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     browser.sign_in_as(&agent, "ada", PASSWORD);
     browser.shows(".rows", "storages/nas1");
     assert_eq!(browser.text(".tabs").as_deref(), Some("Settings Conflicts Permissions"));
@@ -443,7 +440,7 @@ fn a_browser_that_trusts_one_root_opens_all_nodes_also_during_a_rotation() {
     };
     // Each look takes a new browser, which has no connection or verdict from before.
     let expect = |roots: &[&str], warning: Option<&str>| {
-        let Some(mut browser) = Browser::trusting(roots) else { return };
+        let mut browser = Browser::trusting(roots);
         for agent in fleet.iter() {
             assert_eq!(browser.warning_at(agent).as_deref(), warning, "{}", agent.name());
             if warning.is_none() {
@@ -467,7 +464,7 @@ fn a_browser_that_trusts_one_root_opens_all_nodes_also_during_a_rotation() {
 #[test]
 fn a_ca_is_made_used_and_rotated_by_clicking() {
     let fleet = Fleet::found(2);
-    let Some(browser) = Browser::before(&fleet[0]) else { return };
+    let browser = Browser::before(&fleet[0]);
     browser.open("/ca");
     browser.type_into("#permit", "lab.example.org");
     browser.click(".foot .btn.primary");
@@ -501,7 +498,7 @@ fn an_account_is_registered_and_a_certificate_ordered_and_revoked_by_clicking() 
     let Some(site) = Site::of(2) else { return };
     let (agent, directory, roots) = (&site.fleet[0], site.directory(), &site.pebble.certificate);
     site.lab.host(0).within(|| {
-        let Some(browser) = Browser::before(agent) else { return };
+        let browser = Browser::before(agent);
         browser.open("/acme/accounts");
         browser.type_into("#name", "by-page");
         browser.type_into("#directory", &directory);

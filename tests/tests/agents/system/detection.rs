@@ -4,16 +4,16 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use peerage_tests::freeze::Freezes;
 use peerage_tests::netlab::Trouble;
 use peerage_tests::patience::{LATER, SOON};
 use peerage_tests::soak::lasting;
-use peerage_tests::{Fleet, Lab, Layout, Verdicts, skipped};
+use peerage_tests::{Fleet, Lab, Layout, Verdicts};
 
 /// How many hosts there are.
 const NODES: usize = 10;
 
-/// For how long a host is frozen, and the longest freeze that still counts on a busy machine.
-const FREEZE: Duration = Duration::from_secs(1);
+/// The longest freeze that counts as one second.
 const FREEZE_MAX: Duration = Duration::from_millis(1_050);
 
 /// How long a verdict may still be on its way when its cause is over.
@@ -68,23 +68,16 @@ fn a_goodbye_reaches_all_of_ten_before_any_silence_does() {
 fn nobody_is_called_down_while_a_host_is_frozen_for_a_second() {
     let Some(lab) = Lab::built(Layout::of(NODES)) else { return };
     let fleet = Fleet::found_in(&lab);
-    let mut frozen_for_a_second = 0;
-    for frozen in [2, 8] {
+    let mut freezes = Freezes::new(2, FREEZE_MAX);
+    while freezes.remaining() > 0 {
+        let frozen = &fleet[[2, 8][freezes.remaining() - 1]];
         let mut verdicts = Verdicts::from_now(&fleet);
-        let started = Instant::now();
-        fleet[frozen].pause();
-        thread::sleep(FREEZE);
-        fleet[frozen].resume();
-        let lasted = started.elapsed();
+        let is_short = freezes.run(|| frozen.pause(), || frozen.resume());
         // The frozen node, too, may take its own lateness for that of the others.
         thread::sleep(AFTERMATH);
-        if lasted <= FREEZE_MAX {
-            frozen_for_a_second += 1;
+        if is_short {
             verdicts.nobody_is_down(&fleet);
         }
-    }
-    if frozen_for_a_second == 0 {
-        skipped("this machine is too busy to freeze anything for a second");
     }
     fleet.all_see_all();
 }

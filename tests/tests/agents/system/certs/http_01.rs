@@ -4,8 +4,9 @@ use std::fs;
 use std::net::TcpStream;
 
 use peerage_proto::api::certs::CertState;
-use peerage_tests::acme::{Call, Message, Mishap, Nginx, Site, are_installed};
+use peerage_tests::acme::{Call, Message, Mishap, Nginx, Site};
 use peerage_tests::patience::{SOON, until};
+use peerage_tests::require_programs;
 use serde_json::json;
 
 use super::host;
@@ -93,7 +94,8 @@ fn a_node_that_never_hears_the_token_answers(site: &mut Site) {
 
 #[test]
 fn nodes_answer_through_the_nginx_that_holds_their_port_80() {
-    let Some(site) = are_installed(&["nginx"]).then(|| Site::of(3)).flatten() else { return };
+    require_programs(&["nginx"]);
+    let Some(site) = Site::of(3) else { return };
     let files = format!("listen 80; root {};", site.file(1, "www").display());
     let proxy = format!(
         "listen 80; location /{CHALLENGES}/ {{ proxy_pass http://127.0.0.1:4780; proxy_set_header Host $host; }}"

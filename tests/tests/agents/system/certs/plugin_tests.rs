@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use peerage_proto::certs::Finding;
-use peerage_tests::acme::{Nginx, Setup, Site, are_installed};
+use peerage_tests::acme::{Nginx, Setup, Site};
+use peerage_tests::require_programs;
 
 const NAME: &str = "www.example.test";
 const RECORD: &str = "_acme-challenge.www.example.test";
@@ -41,7 +42,8 @@ fn neither_a_silent_peer_nor_a_missing_route_takes_the_whole_patience() {
 
 #[test]
 fn a_node_whose_port_is_taken_fails_only_the_names_that_point_to_it() {
-    let Some(site) = are_installed(&["nginx"]).then(|| Site::of(2)).flatten() else { return };
+    require_programs(&["nginx"]);
+    let Some(site) = Site::of(2) else { return };
     let _nginx = Nginx::start(site.lab.host(1), 80, "listen 80; return 200 confidential;");
     site.dns().point("taken.example.test", &[site.address(1)]);
 
@@ -52,7 +54,8 @@ fn a_node_whose_port_is_taken_fails_only_the_names_that_point_to_it() {
 
 #[test]
 fn redirects_lead_to_a_webroot_or_a_proxy_and_a_loop_is_told() {
-    let Some(site) = are_installed(&["nginx"]).then(|| Site::of(2)).flatten() else { return };
+    require_programs(&["nginx"]);
+    let Some(site) = Site::of(2) else { return };
     let (www, made) =
         (site.file(1, "www"), rcgen::generate_simple_self_signed(["other".into()]).unwrap());
     let pem = site.file(1, "tls.pem");

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use peerage_proto::api::certs::CertState;
-use peerage_tests::acme::{
-    Call, Manners, Nginx, Policy, Setup, Site, Visit, are_installed, serial, watch,
-};
+use peerage_tests::acme::{Call, Manners, Nginx, Policy, Setup, Site, Visit, serial, watch};
 use peerage_tests::patience::{LATER, until};
+use peerage_tests::require_programs;
 use serde_json::json;
 
 use super::{host, is_full, notice};
@@ -85,7 +84,8 @@ fn a_broken_nginx_is_told_and_retried_until_it_serves_the_new_certificate() {
 
 /// One node whose nginx serves the certificate `www`.
 fn served(setup: Setup) -> Option<(Site, Nginx)> {
-    let site = are_installed(&["nginx"]).then(|| Site::with(1, setup))??;
+    require_programs(&["nginx"]);
+    let site = Site::with(1, setup)?;
     site.add("www", json!({"shape": "node", "folder": site.folder("www-tls")}));
     site.fleet[0].valid("www");
     let nginx = Nginx::start(site.lab.host(0), 443, &server(&site));

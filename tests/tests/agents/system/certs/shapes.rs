@@ -3,8 +3,8 @@
 use std::fs;
 
 use peerage_proto::api::certs::CertState;
-use peerage_tests::Ran;
-use peerage_tests::acme::{Call, Issued, Site, are_installed, now_ms, serial};
+use peerage_tests::acme::{Call, Issued, Site, now_ms, serial};
+use peerage_tests::{Ran, require_programs};
 use serde_json::json;
 
 use super::host;
@@ -96,7 +96,8 @@ fn the_limits_of_lets_encrypt_are_told_beforehand_and_kept() {
 
 #[test]
 fn the_folder_of_certbot_is_taken_over_without_an_order() {
-    let Some(site) = are_installed(&["certbot"]).then(|| Site::of(1)).flatten() else { return };
+    require_programs(&["certbot"]);
+    let Some(site) = Site::of(1) else { return };
     let (agent, folder) = (&site.fleet[0], site.fleet[0].file("certbot"));
     Ran::run(&mut site.certbot(&site.directory(), &folder, &host("old")), "").exits(0);
     let folder = folder.join("config-dir");

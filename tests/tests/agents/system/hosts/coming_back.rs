@@ -1,19 +1,16 @@
 //! Hosts that reboot, lose their power, are paused, or are restarted one after the other.
 
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use peerage_tests::freeze::Freezes;
 use peerage_tests::hosts::{Host, Kit, Site};
 use peerage_tests::patience::{LATER, SOON, until};
-use peerage_tests::skipped;
 use serde_json::{Value, json};
 
 use super::writer::{Writer, holds_all};
 
-/// A stall that happens on every host and is no failure.
-const STALL: Duration = Duration::from_secs(1);
-
-/// The longest stall that still counts on a busy machine.
+/// The longest stall that counts as one second.
 const STALL_MAX: Duration = Duration::from_millis(1_100);
 
 /// A pause that is longer than any failure detector waits, and that the watchdog has to outlast.
@@ -97,18 +94,14 @@ fn a_host_that_stalls_is_not_called_down_and_one_that_was_paused_comes_back() {
         let told = site.iter().flat_map(Host::events);
         told.filter(|event| event["kind"] == "down").collect()
     };
-    let before = down();
-
-    let started = Instant::now();
-    paused.freeze();
-    thread::sleep(STALL);
-    paused.thaw();
-    let stalled = started.elapsed();
-    site.all_see_all();
-    if stalled <= STALL_MAX {
-        assert_eq!(down(), before, "neither it nor the others, after {stalled:?}");
-    } else {
-        skipped("this machine is too busy to freeze a host for a second");
+    let mut freezes = Freezes::new(1, STALL_MAX);
+    while freezes.remaining() > 0 {
+        let before = down();
+        let is_short = freezes.run(|| paused.freeze(), || paused.thaw());
+        site.all_see_all();
+        if is_short {
+            assert_eq!(down(), before, "neither it nor the others");
+        }
     }
 
     paused.freeze();

@@ -13,7 +13,7 @@ fn the_pages_follow_the_guests_and_steer_them() {
     let many: Vec<String> = (0..120).map(|number| format!("job-{number:03}")).collect();
     let (fleet, dockerd) =
         pair(&[&["db", "web"][..], &many.iter().map(String::as_str).collect::<Vec<_>>()].concat());
-    let Some(browser) = Browser::before(&fleet[0]) else { return };
+    let browser = Browser::before(&fleet[0]);
     dockerd.make("web", json!({"pid": std::process::id().to_string()}));
     the_list_is_paged_and_filtered_by_its_url(&browser);
     an_open_page_follows_a_dockerd_that_stops_and_starts(&browser, &dockerd);
@@ -27,7 +27,7 @@ fn the_pages_follow_the_guests_and_steer_them() {
 /// Keeps a picture of the page, and checks it for barriers.
 fn looks_right(browser: &Browser, name: &str) {
     browser.picture(name);
-    assert_eq!(browser.barriers().unwrap_or_default(), [""; 0], "{name}");
+    assert_eq!(browser.barriers(), [""; 0], "{name}");
 }
 
 fn the_list_is_paged_and_filtered_by_its_url(browser: &Browser) {
