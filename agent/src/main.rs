@@ -15,6 +15,9 @@ use peerage::{apply, daemon, demo, hands};
 use peerage_proto::api::{ApiError, ErrorCode, Exit, text};
 use serde_json::Value;
 
+/// What `--version` prints after the name; see `build.rs`.
+const VERSION: &str = env!("PEERAGE_BUILD_VERSION");
+
 fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word == apply::RENDER) {
         return if apply::render_here().is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
@@ -24,7 +27,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     cli::answer_shell(config::client_socket(None, &environment()));
-    let exit = match CommandLine::read(std::env::args_os()) {
+    let exit = match CommandLine::read_with_version(std::env::args_os(), VERSION) {
         Ok(line) => run(line),
         Err(exit) => exit,
     };

@@ -16,6 +16,18 @@ fn alone_it_teaches_the_way_in() {
 }
 
 #[test]
+fn version_shows_the_commit_of_a_checkout() {
+    let git = Command::new("git").args(["rev-parse", "--show-prefix", "HEAD"]).output();
+    let git = git.ok().filter(|git| git.status.success()).map(|git| out(&git)).unwrap_or_default();
+    let commit = option_env!("PEERAGE_BUILD_COMMIT").or(git.strip_prefix("agent/\n"));
+    let shown = out(&peerage(&["--version"], &[]));
+    let rest = shown.strip_prefix(concat!("peerage ", env!("CARGO_PKG_VERSION"))).expect(&shown);
+    let shown_commit = rest.trim().trim_matches(['(', ')']);
+    assert_eq!(shown_commit.is_empty(), commit.is_none(), "{shown}");
+    assert!(commit.unwrap_or_default().starts_with(shown_commit), "{shown}");
+}
+
+#[test]
 fn wrong_words_with_json_are_told_as_json() {
     for words in [["--json", "nonsense"], ["create", "--json"]] {
         let output = peerage(&words, &[]);

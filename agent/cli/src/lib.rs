@@ -51,7 +51,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use agent::AgentLine;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use peerage_api::{ApiError, ErrorCode, Exit};
 
 pub use agent::AgentArgs;
@@ -214,12 +214,27 @@ impl CommandLine {
     /// # Errors
     /// The exit to end with; everything has been said.
     pub fn read(arguments: impl IntoIterator<Item = OsString>) -> Result<Self, Exit> {
+        Self::read_with_version(arguments, env!("CARGO_PKG_VERSION"))
+    }
+
+    /// Parses the arguments as [`read`](Self::read) does, and answers `--version` with `version`.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read).
+    pub fn read_with_version(
+        arguments: impl IntoIterator<Item = OsString>,
+        version: &'static str,
+    ) -> Result<Self, Exit> {
         let arguments: Vec<OsString> = arguments.into_iter().collect();
         if let Some(AgentLine { socket, args }) = AgentLine::read(&arguments) {
             let command = Some(Command::Agent(args));
             return Ok(Self { socket, through: None, json: false, command });
         }
-        Self::try_parse_from(&arguments).map_err(|error| {
+        let mut command = Self::command().version(version);
+        let parsed = command.try_get_matches_from_mut(&arguments).and_then(|mut matches| {
+            Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
+        });
+        parsed.map_err(|error| {
             if !error.use_stderr() {
                 // Help and the version were asked for, so this is no failure; if the pipe is
                 // closed, its reader has read enough.

@@ -1,0 +1,46 @@
+//! Sets `PEERAGE_BUILD_VERSION`, which `--version` prints: the package version and the commit.
+
+use std::path::Path;
+use std::process::Command;
+use std::{env, fs};
+
+/// Names the commit where the sources come without their repository, as in a tarball.
+const COMMIT_VARIABLE: &str = "PEERAGE_BUILD_COMMIT";
+
+/// How many hex digits of the commit are shown.
+const COMMIT_DIGITS: usize = 9;
+
+fn main() {
+    println!("cargo::rerun-if-env-changed={COMMIT_VARIABLE}");
+    let given = env::var(COMMIT_VARIABLE).ok().filter(|commit| !commit.is_empty());
+    let mut version = env!("CARGO_PKG_VERSION").to_owned();
+    if let Some(commit) = given.or_else(commit_of_package).or_else(commit_of_checkout) {
+        version += &format!(" ({})", commit.get(..COMMIT_DIGITS).unwrap_or(&commit));
+    }
+    println!("cargo::rustc-env=PEERAGE_BUILD_VERSION={version}");
+}
+
+/// Returns the commit that `cargo package` recorded.
+fn commit_of_package() -> Option<String> {
+    let info = fs::read_to_string(".cargo_vcs_info.json").ok()?;
+    Some(info.split_once("\"sha1\"")?.1.split('"').nth(1)?.to_owned())
+}
+
+/// Returns the commit that is checked out, and has Cargo run this script again when that changes.
+fn commit_of_checkout() -> Option<String> {
+    // Sources that were unpacked inside another repository must not show its commit.
+    git(&["rev-parse", "--show-prefix"]).filter(|prefix| prefix == "agent/")?;
+    for name in ["HEAD", "refs/heads", "packed-refs", "reftable"] {
+        let path = git(&["rev-parse", "--git-path", name])?;
+        // Cargo takes a missing file as changed in every build.
+        if Path::new(&path).exists() {
+            println!("cargo::rerun-if-changed={path}");
+        }
+    }
+    git(&["rev-parse", "HEAD"])
+}
+
+fn git(args: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(args).output().ok().filter(|it| it.status.success())?;
+    Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
+}
