@@ -34,10 +34,10 @@ const BODY_MAX: Duration = Duration::from_secs(30);
 /// How large the form of a stranger may be, in bytes. Who is signed in may send whole documents.
 const FORM_BYTES_MAX: usize = 16 * 1024;
 
-/// A request that was read and may be served.
-pub(super) struct Received<O> {
+/// A request that was read, and is not decoded yet.
+pub(super) struct Received {
     pub(super) by: By,
-    pub(super) operation: O,
+    pub(super) fields: Value,
     /// The room that the request's body takes.
     pub(super) body: Option<Place>,
 }
@@ -64,30 +64,27 @@ impl By {
     }
 }
 
-/// Reads an operation that the caller may ask for. If the caller has this right nowhere, nothing of
-/// the request is read.
-pub(super) async fn receive<O: Operation>(
-    request: Request,
-    room: &Room,
-    sign_in: &SignIn,
-) -> Result<Received<O>, ApiError> {
-    let outline = Outline::of::<O>();
-    let Received { by, operation: fields, body } = fields(request, outline, room, sign_in).await?;
-    let operation: O = serde_json::from_value(fields).map_err(|error| {
-        ApiError::new(ErrorCode::BadRequest, format!("the request is not right: {error}"))
-            .hint(usage(outline))
-    })?;
-    api::admit_operation(&sign_in.rights().policy_for(&by.caller), &by.caller, &operation)?;
-    Ok(Received { by, operation, body })
+/// Decodes the fields of a request, and checks that the caller may ask for this operation.
+pub(super) fn decode<O: Operation>(fields: Value, by: &By) -> Result<O, ApiError> {
+    let operation: O =
+        serde_json::from_value(fields).map_err(|error| malformed(&error, Outline::of::<O>()))?;
+    api::admit_operation(&by.sign_in.rights().policy_for(&by.caller), &by.caller, &operation)?;
+    Ok(operation)
 }
 
-/// The fields of a request, wherever they travel.
-async fn fields(
+fn malformed(error: &serde_json::Error, outline: Outline) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, format!("the request is not right: {error}"))
+        .hint(usage(outline))
+}
+
+/// Reads the fields of a request, wherever they travel. If the caller has the operation's verb on no
+/// resource, nothing of the request is read.
+pub(super) async fn receive(
     request: Request,
     outline: Outline,
     room: &Room,
     sign_in: &SignIn,
-) -> Result<Received<Value>, ApiError> {
+) -> Result<Received, ApiError> {
     let (mut parts, body) = request.into_parts();
     let extensions = (parts.extensions.remove::<Asking>(), parts.extensions.remove::<Holder>());
     let (Some(asking), Some(holder)) = extensions else {
@@ -109,7 +106,7 @@ async fn fields(
         }
     }
     let by = By { holder, caller, asking, sign_in: sign_in.clone() };
-    Ok(Received { by, operation: Value::Object(fields), body: place })
+    Ok(Received { by, fields: Value::Object(fields), body: place })
 }
 
 /// The caller.

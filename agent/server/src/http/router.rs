@@ -11,6 +11,7 @@ use axum::routing::{MethodFilter, get, on};
 use futures_util::future::BoxFuture;
 use peerage_api::openapi::OPENAPI;
 use peerage_api::{ApiError, ErrorCode, Method, Operation, Outline, ROOT, operations};
+use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 use tower_http::CompressionLevel;
 use tower_http::compression::CompressionLayer;
@@ -18,7 +19,7 @@ use tower_http::compression::CompressionLayer;
 use super::forward::through_nodes;
 use super::identify::identify;
 use super::json::refused;
-use super::request::{Received, page_within_bounds, receive};
+use super::request::{By, Received, decode, page_within_bounds, receive};
 use super::room::Room;
 use super::stream::Streams;
 use super::tell::{Means, Tell};
@@ -70,46 +71,46 @@ impl Front {
     where
         Agent: Serve<O>,
     {
-        let front = self.clone();
-        let answering: Answering = Arc::new(move |request| {
-            let front = front.clone();
-            Box::pin(async move { front.answer::<O>(request).await })
-        });
-        with(router, Outline::of::<O>(), answering)
+        let answering: Answering = |front, by, fields| Box::pin(front.answer::<O>(by, fields));
+        with(router, self.clone(), Outline::of::<O>(), answering)
     }
 
-    /// The one way of every request: the request is read and served, and the answer is told.
+    /// Decodes and serves a request. This is compiled once for each operation, so whatever needs no
+    /// operation type belongs in [`with`].
     async fn answer<O: Operation<Answer: Tell>>(
         &self,
-        request: Request,
+        by: &By,
+        fields: Value,
     ) -> Result<Response, ApiError>
     where
         Agent: Serve<O>,
     {
-        let received = receive::<O>(request, &self.means.room, self.agent.sign_in()).await?;
-        // The room of the body is kept until the operation is answered.
-        let Received { by, operation, body: _body } = received;
+        let operation = decode::<O>(fields, by)?;
         let ready = O::Answer::ready::<O>(&self.means, by.holder).await?;
         let reply = self.agent.serve(&by.caller, operation).await?;
-        O::Answer::tell::<O>(&self.means, &by, ready, reply).await
+        O::Answer::tell::<O>(&self.means, by, ready, reply).await
     }
 }
 
 /// Answers the requests of one operation.
-type Answering =
-    Arc<dyn Fn(Request) -> BoxFuture<'static, Result<Response, ApiError>> + Send + Sync>;
+type Answering = for<'a> fn(&'a Front, &'a By, Value) -> BoxFuture<'a, Result<Response, ApiError>>;
 
 /// The routes with one more.
-fn with(router: Router, outline: Outline, answering: Answering) -> Router {
+fn with(router: Router, front: Arc<Front>, outline: Outline, answering: Answering) -> Router {
     let filter = match outline.method {
         Method::Get => MethodFilter::GET,
         Method::Post => MethodFilter::POST,
         Method::Patch => MethodFilter::PATCH,
         Method::Delete => MethodFilter::DELETE,
     };
-    let handler = move |request: Request| {
-        let answered = answering(request);
-        async move { answered.await.unwrap_or_else(|error| refused(&error)) }
+    let handler = move |request: Request| async move {
+        let answered = async {
+            // The memory of the body stays reserved until the operation is answered.
+            let Received { by, fields, body: _body } =
+                receive(request, outline, &front.means.room, front.agent.sign_in()).await?;
+            answering(&front, &by, fields).await
+        };
+        answered.await.unwrap_or_else(|error| refused(&error))
     };
     router.route(&format!("{ROOT}{}", outline.path), on(filter, handler))
 }
