@@ -17,7 +17,8 @@ fn alone_it_teaches_the_way_in() {
 
 #[test]
 fn version_shows_the_commit_of_a_checkout() {
-    let git = Command::new("git").args(["rev-parse", "--show-prefix", "HEAD"]).output();
+    let args = ["-C", env!("CARGO_MANIFEST_DIR"), "rev-parse", "--show-prefix", "HEAD"];
+    let git = Command::new("git").args(args).output();
     let git = git.ok().filter(|git| git.status.success()).map(|git| out(&git)).unwrap_or_default();
     let commit = option_env!("PEERAGE_BUILD_COMMIT").or(git.strip_prefix("agent/\n"));
     let shown = out(&peerage(&["--version"], &[]));

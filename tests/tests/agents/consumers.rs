@@ -2,7 +2,7 @@
 //! than root has listed.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use peerage_tests::hands::Hands;
@@ -136,47 +136,6 @@ fn a_check_of_the_whole_configuration_brings_the_old_file_back() {
     fails_with(&agent, "templates/new", "stays as it was");
     let left = fs::read_dir(conf(&agent)).expect("it is there").count();
     assert!(!new.exists() && left == 1, "{left}");
-}
-
-#[test]
-fn no_setting_does_more_than_root_has_listed() {
-    let (agent, hands) = handed("pve-1", CONF);
-    let folder = conf(&agent);
-    let template = |file: &str| json!({"text": "x\n", "file": agent.file(file)});
-    agent.set("app/x", json!({"n": 1}));
-    agent.set("hooks/any", json!({"run": "tell", "paths": ["app"]}));
-    fails_with(&agent, "hooks/any", "allows no command tell");
-    for file in ["other/x", "conf"] {
-        agent.set("templates/any", template(file));
-        let place = agent.file(file).display().to_string();
-        fails_with(&agent, "templates/any", &format!("allows no file {place}:"));
-    }
-    assert!(agent.try_set("templates/any", template("conf/../x")).is_err());
-
-    // A link that somebody planted in the folder is not followed.
-    fs::write(agent.file("mine"), "mine").expect("it can be written");
-    symlink(agent.file("mine"), folder.join("link")).expect("it can be made");
-    symlink(agent.file(""), folder.join("up")).expect("it can be made");
-    agent.set("templates/link", template("conf/link"));
-    fails_with(&agent, "templates/link", "it is a link");
-    agent.set("templates/up", template("conf/up/mine"));
-    fails_with(&agent, "templates/up", "conf/up/mine");
-    assert_eq!(read(&agent.file("mine")), "mine");
-
-    // Secrets stay out of folders in which root does not allow them.
-    let set =
-        "settings set storage/w1 type=cifs server=10.0.0.9 share=b path=/w username=u password=-";
-    agent.cli_with(&set.split(' ').collect::<Vec<_>>(), "hunter2").exits(0);
-    let text = "{{ setting('storage/w1').password|default('none') }}\n";
-    let secret = folder.join("secret");
-    agent.set("templates/secret", json!({"text": text, "file": secret}));
-    says(&secret, "none\n");
-    agent.set("templates/secret", json!({"secrets": ["storage/w1"]}));
-    fails_with(&agent, "templates/secret", "allows no secrets");
-    hands.list(&about(&agent, &format!("{CONF}secrets = true\n{TELL}")));
-    says(&secret, "hunter2\n");
-    assert_eq!(fs::metadata(&secret).expect("it is there").permissions().mode() & 0o7777, 0o600);
-    until("the hook runs, too", LATER, || agent.file("told").exists(), |is| *is);
 }
 
 #[test]
@@ -396,4 +355,54 @@ fn a_hook_that_failed_hears_of_a_removal() {
     agent.cli(&["settings", "unset", "app/x"]).exits(0);
     hands.list(&about(&agent, TELL));
     says(&agent.file("told"), "app/x\n.\n");
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn no_setting_does_more_than_root_has_listed() {
+        let (agent, hands) = handed("pve-1", CONF);
+        let folder = conf(&agent);
+        let template = |file: &str| json!({"text": "x\n", "file": agent.file(file)});
+        agent.set("app/x", json!({"n": 1}));
+        agent.set("hooks/any", json!({"run": "tell", "paths": ["app"]}));
+        fails_with(&agent, "hooks/any", "allows no command tell");
+        for file in ["other/x", "conf"] {
+            agent.set("templates/any", template(file));
+            let place = agent.file(file).display().to_string();
+            fails_with(&agent, "templates/any", &format!("allows no file {place}:"));
+        }
+        assert!(agent.try_set("templates/any", template("conf/../x")).is_err());
+
+        // A link that somebody planted in the folder is not followed.
+        fs::write(agent.file("mine"), "mine").expect("it can be written");
+        symlink(agent.file("mine"), folder.join("link")).expect("it can be made");
+        symlink(agent.file(""), folder.join("up")).expect("it can be made");
+        agent.set("templates/link", template("conf/link"));
+        fails_with(&agent, "templates/link", "it is a link");
+        agent.set("templates/up", template("conf/up/mine"));
+        fails_with(&agent, "templates/up", "conf/up/mine");
+        assert_eq!(read(&agent.file("mine")), "mine");
+
+        // Secrets stay out of folders in which root does not allow them.
+        let set = "settings set storage/w1 type=cifs server=10.0.0.9 share=b path=/w username=u password=-";
+        agent.cli_with(&set.split(' ').collect::<Vec<_>>(), "hunter2").exits(0);
+        let text = "{{ setting('storage/w1').password|default('none') }}\n";
+        let secret = folder.join("secret");
+        agent.set("templates/secret", json!({"text": text, "file": secret}));
+        says(&secret, "none\n");
+        agent.set("templates/secret", json!({"secrets": ["storage/w1"]}));
+        fails_with(&agent, "templates/secret", "allows no secrets");
+        hands.list(&about(&agent, &format!("{CONF}secrets = true\n{TELL}")));
+        says(&secret, "hunter2\n");
+        assert_eq!(
+            fs::metadata(&secret).expect("it is there").permissions().mode() & 0o7777,
+            0o600
+        );
+        until("the hook runs, too", LATER, || agent.file("told").exists(), |is| *is);
+    }
 }

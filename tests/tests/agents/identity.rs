@@ -306,26 +306,6 @@ fn who_only_restarts_keeps_its_name_and_place() {
     assert_eq!(states(&fleet[0], "pve-3"), ["alive"]);
 }
 
-#[test]
-fn a_seed_that_sees_only_half_replaces_nobody() {
-    let mut fleet = Fleet::found(4);
-    let token = fleet[0].invite(json!({"uses": "any"}));
-    let mut gone: Vec<Agent> = (0..2).map(|_| fleet.take(2)).collect();
-    gone.iter_mut().for_each(Agent::kill);
-    for name in ["pve-3", "pve-4"] {
-        fleet.all_see(name, &["down"], LATER);
-    }
-    let anew = Agent::start("pve-4");
-
-    alive(&fleet[0], 2);
-    let refused = anew.cli(&["join", &token, "--replace", "--yes"]);
-    refused.exits(REFUSED).says(&["sees only 1 of 2 other members", "peerage remove"]);
-
-    fleet[0].cli(&["remove", "pve-3"]).exits(0);
-    alive(&fleet[0], 2);
-    anew.cli(&["join", &token, "--replace", "--yes"]).exits(0);
-}
-
 /// Waits until a node sees so many members alive, itself among them. A suspected member does not
 /// count.
 fn alive(agent: &Agent, count: usize) {
@@ -449,5 +429,25 @@ mod system {
             }
         }
         found
+    }
+
+    #[test]
+    fn a_seed_that_sees_only_half_replaces_nobody() {
+        let mut fleet = Fleet::found(4);
+        let token = fleet[0].invite(json!({"uses": "any"}));
+        let mut gone: Vec<Agent> = (0..2).map(|_| fleet.take(2)).collect();
+        gone.iter_mut().for_each(Agent::kill);
+        for name in ["pve-3", "pve-4"] {
+            fleet.all_see(name, &["down"], LATER);
+        }
+        let anew = Agent::start("pve-4");
+
+        alive(&fleet[0], 2);
+        let refused = anew.cli(&["join", &token, "--replace", "--yes"]);
+        refused.exits(REFUSED).says(&["sees only 1 of 2 other members", "peerage remove"]);
+
+        fleet[0].cli(&["remove", "pve-3"]).exits(0);
+        alive(&fleet[0], 2);
+        anew.cli(&["join", &token, "--replace", "--yes"]).exits(0);
     }
 }

@@ -10,7 +10,8 @@
 //! of the terminal fields) and run this.
 
 mod scale_laws;
-mod years;
+#[cfg(feature = "system")]
+mod system;
 
 use std::env;
 use std::io::{self, Write};
@@ -149,14 +150,4 @@ fn first_broken(seeds: Range<u64>) -> usize {
 fn number(variable: &str) -> Option<u64> {
     let text = env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is a number, not {text:?}")))
-}
-
-#[cfg(feature = "system")]
-mod system {
-    use super::*;
-
-    #[test]
-    fn every_promise_is_kept_in_a_thousand_worlds() {
-        run_worlds(SEEDS..1000);
-    }
 }

@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use peerage_tests::sim::crowd::Crowd;
 use peerage_tests::sim::spread::{Loss, spread};
-use rand::SeedableRng;
-use rand::rngs::StdRng;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -66,36 +64,6 @@ fn a_killed_agent_among_300_is_known_to_all_and_tried_by_few() {
 }
 
 #[test]
-fn three_tenths_of_300_die_at_once_and_the_rest_know_it_and_each_other() {
-    for seed in 0..3 {
-        let mut crowd = Crowd::new(300, 0.01, seed);
-        crowd.until_all_see(299, MINUTE).expect("all see all");
-        crowd.pass(Duration::from_secs(20));
-        let dead = rand::seq::index::sample(&mut StdRng::seed_from_u64(seed), 300, 90);
-        dead.into_iter().for_each(|node| crowd.kill(node));
-        crowd.until_all_see(209, Duration::from_secs(10)).expect("all know");
-        crowd.pass(Duration::from_secs(20));
-        assert!(crowd.false_downs() == 0 && crowd.kept_max() <= 16, "seed {seed}");
-    }
-}
-
-#[test]
-fn a_partition_of_200_heals_wherever_it_runs() {
-    let cuts: [fn(usize) -> bool; 4] =
-        [|node| node < 100, |node| node % 2 == 0, |node| node % 10 == 0, |node| node == 7];
-    for (seed, is_apart) in cuts.into_iter().enumerate() {
-        let mut crowd = Crowd::new(200, 0.01, seed as u64);
-        crowd.until_all_see(199, MINUTE).expect("all see all");
-        crowd.pass(Duration::from_secs(20));
-        crowd.partition(is_apart);
-        crowd.pass(2 * MINUTE);
-        assert_eq!(crowd.false_downs(), 0, "cut {seed}");
-        crowd.partition(|_| false);
-        crowd.until_all_see(199, Duration::from_secs(15)).expect("it heals");
-    }
-}
-
-#[test]
 fn a_quarter_of_all_datagrams_lost_condemns_none_of_100() {
     let mut crowd = Crowd::new(100, 0.25, 9);
     crowd.until_all_see(99, MINUTE).expect("all see all");
@@ -137,5 +105,43 @@ fn a_push_reaches_all_of_300_within_a_second_where_a_tenth_of_the_packets_is_los
             spread.pushed_to == 300 && spread.all_within < Duration::from_secs(1),
             "{spread:?}"
         );
+    }
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use rand::SeedableRng;
+    use rand::rngs::StdRng;
+
+    use super::*;
+
+    #[test]
+    fn three_tenths_of_300_die_at_once_and_the_rest_know_it_and_each_other() {
+        for seed in 0..3 {
+            let mut crowd = Crowd::new(300, 0.01, seed);
+            crowd.until_all_see(299, MINUTE).expect("all see all");
+            crowd.pass(Duration::from_secs(20));
+            let dead = rand::seq::index::sample(&mut StdRng::seed_from_u64(seed), 300, 90);
+            dead.into_iter().for_each(|node| crowd.kill(node));
+            crowd.until_all_see(209, Duration::from_secs(10)).expect("all know");
+            crowd.pass(Duration::from_secs(20));
+            assert!(crowd.false_downs() == 0 && crowd.kept_max() <= 16, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_partition_of_200_heals_wherever_it_runs() {
+        let cuts: [fn(usize) -> bool; 4] =
+            [|node| node < 100, |node| node % 2 == 0, |node| node % 10 == 0, |node| node == 7];
+        for (seed, is_apart) in cuts.into_iter().enumerate() {
+            let mut crowd = Crowd::new(200, 0.01, seed as u64);
+            crowd.until_all_see(199, MINUTE).expect("all see all");
+            crowd.pass(Duration::from_secs(20));
+            crowd.partition(is_apart);
+            crowd.pass(2 * MINUTE);
+            assert_eq!(crowd.false_downs(), 0, "cut {seed}");
+            crowd.partition(|_| false);
+            crowd.until_all_see(199, Duration::from_secs(15)).expect("it heals");
+        }
     }
 }
