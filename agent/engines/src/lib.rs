@@ -1,6 +1,6 @@
 //! The programs that run guests on this host: how they are found, listed, followed, and asked to start and stop.
 //!
-//! This room knows no node and no Data Center. The agent runs it with its own rights first. Where an engine refuses
+//! This crate knows no node and no Data Center. The agent runs it with its own rights first. Where an engine refuses
 //! that user, the hands run the same code as root, if root has listed the engine. Every call is bounded in time and
 //! size, and no engine is started or kept awake only to be looked at.
 

@@ -378,7 +378,7 @@ pub enum StreamKind {
     /// that it arrived.
     Trial,
     /// One message about notifications on a stream of its own, one way: a
-    /// [`Dispatch`](peerage_model::notify::Dispatch).
+    /// `peerage_model::notify::Dispatch`.
     Notify,
     /// A session of anti-entropy, both ways.
     Sync,
@@ -390,11 +390,11 @@ pub enum StreamKind {
     /// A question about a cut, both ways: see [`peerage_crdt::floor`].
     Cut,
     /// A call that the opener forwards for a caller, both ways: a frame that says who asks
-    /// ([`peerage_model::access::CallHead`]), an empty frame when the peer takes it, and then HTTP/1.1.
+    /// (`peerage_model::access::CallHead`), an empty frame when the peer takes it, and then HTTP/1.1.
     Call,
-    /// A [`Question`](peerage_model::certs::challenge::Question) about the challenges of a CA, both ways.
+    /// A `peerage_model::certs::challenge::Question` about the challenges of a CA, both ways.
     Challenge,
-    /// A [`Question`](peerage_model::guests::Question) about guests, both ways.
+    /// A `peerage_model::guests::Question` about guests, both ways.
     Guests,
 }
 

@@ -1,6 +1,6 @@
 //! peerage beside etcd: the same writes to both, in turn, in one run, with the same client.
 //!
-//! `cargo run --profile dist -p peerage-tests --bin beside_etcd -- [--nodes 3,10] [--rows one,sustained]
+//! `cargo run --profile dist --features bench --bin beside_etcd -- [--nodes 3,10] [--rows one,sustained]
 //! [--runs 5]`. It needs Debian's package `etcd-server`, or another etcd 3 in `PATH`. Each side is asked
 //! in the way that is its own: peerage in JSON over its socket, etcd by gRPC. etcd runs with its
 //! defaults, without TLS.

@@ -1,6 +1,6 @@
 //! peerage beside lego and certbot on the same pebble, and what certificates cost a fleet.
 //!
-//! `cargo run --profile dist -p peerage-tests --bin beside_lego -- [--rows order,mesh,idle,outage]
+//! `cargo run --profile dist --features bench --bin beside_lego -- [--rows order,mesh,idle,outage]
 //! [--runs 9]`. It needs root, and Debian's packages `pebble`, `lego` and `certbot`.
 
 mod costs;
