@@ -1,9 +1,13 @@
 //! Every operation answers. The tests walk the table, so that none is left out.
 
+use std::pin::Pin;
+use std::thread;
+
 use peerage_proto::api::{
     ApiError, ErrorCode, Item, Large, Listed, Operation, Output, Part, Raw, Shape, Streamed, Whole,
     operations,
 };
+use tokio::runtime::Builder;
 
 use super::DEADLINE;
 use super::agent::Agent;
@@ -22,16 +26,23 @@ const NEED_MORE: [&str; 6] = [
     "POST certs/{name}/revoke",
 ];
 
-#[tokio::test]
-async fn every_operation_answers_on_a_member_or_on_a_node_that_belongs_nowhere() {
+#[test]
+fn every_operation_answers_on_a_member_or_on_a_node_that_belongs_nowhere() {
+    type Check = fn() -> Pin<Box<dyn Future<Output = ()>>>;
     // Each future is made in a frame of its own: all of them together overflow the stack.
-    fn boxed<F>(make: fn() -> F) -> std::pin::Pin<Box<F>> {
-        Box::pin(make())
-    }
     macro_rules! each {
-        ($($operation:ty),*) => { $(boxed(answers::<$operation>).await;)* };
+        ($($operation:ty),*) => { [$((|| Box::pin(answers::<$operation>())) as Check),*] };
     }
-    operations!(each);
+    let checks = operations!(each);
+    // Each check starts a cluster of its own, so two threads share them.
+    thread::scope(|scope| {
+        for half in checks.chunks(checks.len().div_ceil(2)) {
+            scope.spawn(move || {
+                let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+                half.iter().for_each(|check| runtime.block_on(check()));
+            });
+        }
+    });
 }
 
 #[test]
