@@ -59,6 +59,11 @@ mod system {
         for n in 0..DOCUMENTS {
             agent.set(&format!("logs/{n:02}"), json!({ "text": "x".repeat(DOCUMENT_BYTES) }));
         }
+        // An unoptimized build encodes JSON far more slowly. There, all unread answers together may
+        // delay a request by as much as one answer takes to read.
+        let began = Instant::now();
+        assert_eq!(User::ROOT.get(&agent, "settings").unwrap().status, 200);
+        let bound = STATUS_WITHIN.max(began.elapsed());
         let user = User::nth(0).unwrap();
         for (who, path) in
             [(user, "settings?full=true"), (user, "settings"), (User::ROOT, "settings")]
@@ -74,9 +79,9 @@ mod system {
                 if unread.iter().all(is_answered) { Ok(rss) } else { Err(rss) }
             });
             let grown = most - before;
-            eprintln!("{who:?} {path}: +{:.0} MB, status within {slowest:?}", grown / 1e6);
+            eprintln!("{who:?} {path}: +{:.0} MB, status in {slowest:?} of {bound:?}", grown / 1e6);
             assert!(grown < GROWS_BY_MAX_BYTES, "{who:?} {path}: +{:.0} MB", grown / 1e6);
-            assert!(slowest < STATUS_WITHIN, "{who:?} {path}: {slowest:?}");
+            assert!(slowest < bound, "{who:?} {path}: {slowest:?} of {bound:?}");
         }
     }
 
