@@ -29,6 +29,9 @@ const MORE_BYTES: f64 = 30e6;
 /// How long a write may take while a hostile member sends all that it can.
 const WRITE_WITHIN: Duration = Duration::from_secs(2);
 
+/// How long frames may go unmerged before they count as dropped.
+const PUSH_AGAIN_AFTER: Duration = Duration::from_secs(5);
+
 /// A member answered whoever dialled it that another host with that node's key was alive, and the node
 /// put itself aside for good.
 #[test]
@@ -59,13 +62,20 @@ fn a_member_that_says_the_same_without_end_holds_up_nobody() {
     let mut fleet = Fleet::found(3);
     let mut taken = fleet.take(2);
     let hostile = Hostile::takes_over(&mut taken, Manner::Welcomes);
-    hostile.connect();
     let frames: Vec<Bytes> = chunks(&hostile.written(6_000))
         .map(|changes| PushFrame::Changes { changes, relay: false, receipt: false, floor: 0 })
         .map(|frame| frame.encode().into())
         .collect();
-    frames.iter().for_each(|frame| assert!(hostile.push(frame)));
-    let known = || fleet[0].fields("hostile/5999");
+    // The hostile member answers no probe. When it is called down, its unread frames are dropped.
+    let mut pushed_at: Option<Instant> = None;
+    let known = || {
+        if pushed_at.is_none_or(|at| at.elapsed() >= PUSH_AGAIN_AFTER) {
+            let _ = hostile.try_connect();
+            frames.iter().for_each(|frame| _ = hostile.push(frame));
+            pushed_at = Some(Instant::now());
+        }
+        fleet[0].fields("hostile/5999")
+    };
     until("they are known", LATER, known, |fields| *fields == json!({"x": 1}));
     let before = rss_bytes(fleet[0].pid());
 
@@ -105,8 +115,10 @@ fn members_whose_changes_wait_hold_up_no_change_of_another() {
     let mut taken = [fleet.take(3), fleet.take(2)];
     let hostile = taken.each_mut().map(|agent| Hostile::takes_over(agent, Manner::Welcomes));
     for member in &hostile {
+        // Signed first: once connected, a member that answers no probe is soon called down.
+        let changes = member.written(WAITING);
         member.connect();
-        for change in member.written(WAITING) {
+        for change in changes {
             let changes = vec![ByteBuf::from(change.bytes().to_vec())];
             // The members have agreed on nothing of that id.
             let frame = PushFrame::Changes { changes, relay: false, receipt: false, floor: 7 };
