@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::Command;
 use std::thread;
 
+use peerage::access::HostUser;
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
@@ -94,6 +95,12 @@ impl User {
         command.uid(self.0).gid(self.0);
         Ran::run(command.arg("--socket").arg(agent.socket()).args(args), "")
     }
+}
+
+/// Returns the name by which an agent calls the user who runs the tests.
+pub fn own_name() -> String {
+    let uid = rustix::process::geteuid().as_raw();
+    HostUser::of(uid).map_or_else(|| format!("uid {uid}"), |user| user.name)
 }
 
 /// Whether something has come that was not read.

@@ -185,6 +185,7 @@ fn name_in(file: &str, id: u32) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
     use std::os::unix::fs::symlink;
     use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 
@@ -241,6 +242,7 @@ mod tests {
     #[test]
     fn a_group_that_would_not_help_is_not_named() {
         let home = tempfile::tempdir().unwrap();
+        fs::set_permissions(home.path(), PermissionsExt::from_mode(0o700)).unwrap();
         assert!(!way_in(home.path(), 0o010).contains("usermod"), "nobody but its owner may enter");
     }
 }

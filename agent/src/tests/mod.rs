@@ -33,6 +33,7 @@ use std::time::Duration;
 
 use peerage_proto::api::Exit;
 
+use crate::access::HostUser;
 use crate::cli::{self, CommandLine, Console, Terminal};
 use crate::daemon::BACKUPS;
 
@@ -142,6 +143,12 @@ fn joined(mut chunks: &str) -> String {
         chunks = &rest[size + 2..];
     }
     body
+}
+
+/// Returns the name by which an agent calls the user who runs the tests.
+fn own_name() -> String {
+    let uid = rustix::process::geteuid().as_raw();
+    HostUser::of(uid).map_or_else(|| format!("uid {uid}"), |user| user.name)
 }
 
 /// Polls until it holds.

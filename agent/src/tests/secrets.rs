@@ -59,7 +59,8 @@ async fn a_secret_is_sealed_everywhere_and_opened_on_each_member() {
         reveals(agent, "hunter2").await;
     }
     let events = second.do_it("events").await.out;
-    assert!(events.contains("the secrets of storage/w1 were shown to root"), "{events}");
+    let shown = format!("the secrets of storage/w1 were shown to {}", super::own_name());
+    assert!(events.contains(&shown), "{events}");
 
     // Whoever finds the disk of a node without its key reads nothing.
     for agent in [&first, &second] {

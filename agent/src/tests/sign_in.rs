@@ -22,7 +22,8 @@ async fn a_link_signs_in_whoever_asked_for_it_and_only_once() {
     let cookie = agent.sign_in(&form).await.unwrap();
     let home = agent.ask_with("GET /account", &cookie, "").await;
     assert!(
-        home.body.contains("You are root") && home.body.contains("You may do everything"),
+        home.body.contains(&format!("You are {}", super::own_name()))
+            && home.body.contains("You may do everything"),
         "{home:?}"
     );
     let again = agent.sign_in(&form).await.unwrap_err();
@@ -65,7 +66,8 @@ async fn a_password_signs_in_on_one_node_and_the_session_holds_on_all_until_it_i
         assert!(events.contains(told), "{told}: {events}");
     }
     // Every node tells of changed rights.
-    assert!(second.do_it("events").await.out.contains("the user ada was added, by root on pve-1"));
+    let added = format!("the user ada was added, by {} on pve-1", super::own_name());
+    assert!(second.do_it("events").await.out.contains(&added));
 
     let sessions = first.do_it("user sessions ada --json").await.json();
     assert_eq!(sessions[0]["name"], "ada");

@@ -2,6 +2,7 @@
 //! are told of the surplus node, and it lets nobody in until somebody accepts it.
 
 use peerage_tests::patience::{LATER, until};
+use peerage_tests::users::own_name;
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
@@ -71,7 +72,8 @@ fn who_came_beyond_the_uses_is_told_everywhere_and_lets_nobody_in_until_it_is_ac
     for agent in fleet.iter() {
         until("it is whole", LATER, || row(agent, "pve-4"), |row| row["accepted"] == true);
         let told = || agent.cli(&["events"]).exits(0).stdout;
-        until("it is told", LATER, told, |told| told.contains("pve-4 was accepted: root on pve-3"));
+        let accepted = format!("pve-4 was accepted: {} on pve-3", own_name());
+        until("it is told", LATER, told, |told| told.contains(&accepted));
     }
     let notices = || fleet[3].status()["notices"].to_string();
     until("nothing is left to do", LATER, notices, |n| !n.contains("members accept"));

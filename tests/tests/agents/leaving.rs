@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use peerage_tests::patience::{LATER, SOON, eventually, until};
+use peerage_tests::users::own_name;
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
@@ -157,7 +158,9 @@ fn the_fourth_member_that_a_node_removes_stays_until_another_node_confirms_it() 
         let asked = members.iter().find(|member| member["name"] == "pve-6");
         asked.map(|member| member["unconfirmed"].clone()).unwrap_or_default()
     };
-    until("the others are told who asked", LATER, asked, |asked| *asked == "root on pve-2");
+    until("the others are told who asked", LATER, asked, |asked| {
+        *asked == format!("{} on pve-2", own_name())
+    });
     fleet[1].cli(&["members", "confirm", "pve-6"]).exits(REFUSED).says(&["another member"]);
 
     fleet[0].cli(&["members", "confirm", "pve-6"]).exits(0);
