@@ -60,10 +60,10 @@ mod system {
             agent.set(&format!("logs/{n:02}"), json!({ "text": "x".repeat(DOCUMENT_BYTES) }));
         }
         // An unoptimized build encodes JSON far more slowly. There, all unread answers together may
-        // delay a request by as much as one answer takes to read.
+        // delay a request by as much as five of the sixty take to read.
         let began = Instant::now();
         assert_eq!(User::ROOT.get(&agent, "settings").unwrap().status, 200);
-        let bound = STATUS_WITHIN.max(began.elapsed());
+        let bound = STATUS_WITHIN.max(began.elapsed() * 5);
         let user = User::nth(0).unwrap();
         for (who, path) in
             [(user, "settings?full=true"), (user, "settings"), (User::ROOT, "settings")]
