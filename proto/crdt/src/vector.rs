@@ -27,7 +27,7 @@ pub struct Writer {
     /// The node, whose key signs.
     #[serde(rename = "n")]
     pub node: NodeId,
-    /// Random, new with every process that writes.
+    /// Random, new with every process that writes. See [`Writer::tagged_incarnation`].
     #[serde(rename = "i")]
     pub incarnation: u64,
 }
@@ -37,7 +37,23 @@ thread_local! {
     static MARKS: RefCell<Recent<(Writer, u64)>> = const { RefCell::new(Recent::new()) };
 }
 
+/// The low 20 bits of an incarnation, and their value since version 0.2.
+const VERSION_MASK: u64 = 0xf_ffff;
+const VERSION_TAG: u64 = 0xa_9d02;
+
 impl Writer {
+    /// Returns an incarnation with 44 bits of `random` and a version tag, as in a UUID. The tag
+    /// marks every change of the writer without altering the format that version 0.1 reads.
+    pub const fn tagged_incarnation(random: u64) -> u64 {
+        random & !VERSION_MASK | VERSION_TAG
+    }
+
+    /// Returns whether the incarnation lacks the version tag, so that the writer is of version
+    /// 0.1. One in 2^20 of those has the tag by chance.
+    pub const fn is_legacy(&self) -> bool {
+        self.incarnation & VERSION_MASK != VERSION_TAG
+    }
+
     /// Eight bytes that stand for the writer where it writes no more. No other writer can be made
     /// to have the same ones.
     pub(super) fn mark(&self) -> u64 {

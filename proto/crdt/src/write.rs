@@ -195,7 +195,9 @@ impl Replica {
 
     /// Who writes these edits: the writer of this process, where it can go on.
     fn writer_of(&self, edits: &[(Path, Edit)], fresh: Writer) -> Writer {
-        let Some(writer) = self.writer else { return fresh };
+        // A first write without the version tag must not take it from all later ones.
+        let is_usable = |writer: &Writer| fresh.is_legacy() || !writer.is_legacy();
+        let Some(writer) = self.writer.filter(is_usable) else { return fresh };
         // Where a change says that it had seen what this writer has not written, it would stand beside
         // every later write of this writer. A new writer is named by nobody.
         let doubts = |path: &Path| self.document(path).is_some_and(|d| d.doubts(&writer));
