@@ -14,7 +14,9 @@ pub use peerage_cluster::{
     admission, bulk, departure, door, invitation, mesh, roster, secrets, wire,
 };
 pub use peerage_crdt as replica;
-pub use peerage_model::{access, certs, guests, hands, metrics, notify, settings, vitals};
+pub use peerage_model::{
+    access, approval, certs, guests, hands, metrics, notify, settings, vitals,
+};
 pub use peerage_swim::{isolation, liveness, overlay};
 pub use peerage_types::{
     address, allowance, backoff, codec, hash, id, identity, links, notice, repeats, sealing, skew,

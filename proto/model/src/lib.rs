@@ -2,6 +2,7 @@
 //! guests, notifications, node metadata, and the protocol of the root helper.
 
 pub mod access;
+pub mod approval;
 pub mod certs;
 pub mod guests;
 pub mod hands;

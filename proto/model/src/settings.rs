@@ -6,6 +6,7 @@
 
 mod check;
 mod condition;
+mod destinations;
 mod fault;
 mod form;
 mod own;
@@ -21,7 +22,9 @@ pub use condition::Condition;
 pub use fault::{Fault, Wrong};
 pub use form::Form;
 pub use own::{SCHEMA, are_all, may_hold_schema, own_faults, schema_faults, schemas_above};
-pub use references::{Reference, nodes, references, renamed, secrets_given};
+#[expect(deprecated, reason = "it is a released item")]
+pub use references::secrets_given;
+pub use references::{Reference, nodes, references, renamed};
 pub use schema::json_schema;
 pub use sections::SECTIONS;
 pub use stored::{by_own_schema, for_node, for_programs, for_readers, in_force, is_for, typed};

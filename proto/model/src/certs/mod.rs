@@ -13,6 +13,7 @@ mod catalog;
 pub mod challenge;
 mod duty;
 mod fleet;
+pub(crate) mod imported_key;
 mod pause;
 mod plan;
 mod plugin;

@@ -38,7 +38,7 @@ impl Slot {
         path.parse().expect("the name was a short part of a path")
     }
 
-    pub(super) fn at(path: &Path) -> Option<Self> {
+    pub(crate) fn at(path: &Path) -> Option<Self> {
         let rest = path.as_str().strip_prefix(Path::CERT_RECORDS)?;
         let (name, node) = match rest.split_once('/') {
             Some((name, node)) => (name, Some(node.parse().ok()?)),

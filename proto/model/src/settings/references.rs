@@ -127,27 +127,20 @@ fn visit_value(
     }
 }
 
-/// The documents whose secrets a write would bring to a place that the writer chooses: into the file of a template,
-/// or to another server or unit than the one that they were set for.
+/// Returns the documents whose secrets one write would bring to another destination.
+#[deprecated(note = "this cannot see merges and reverts; use `approval::record_edits`")]
 pub fn secrets_given(path: &str, before: &Fields, now: &Fields) -> Vec<String> {
-    let leads: fn(&&&str) -> bool = match Section::of(path).map(|section| section.name) {
-        Some("templates") => {
-            let given = now.get("secrets").and_then(|given| given.as_array()).into_iter().flatten();
-            return given.filter_map(|path| Some(path.as_str()?.to_owned())).collect();
-        }
-        Some("metrics" | "notify") => {
-            |name| !["author", "comment", "disable", "interval", "mailto", "nodes"].contains(name)
-        }
-        Some("storage") => |name| ["options", "server", "share", "subdir", "type"].contains(name),
-        Some("acme/plugins") => |name| ["api", "run"].contains(name),
-        Some("credentials") => |name| ["nodes", "units"].contains(name),
-        _ => return Vec::new(),
-    };
-    let mut leading = before.keys().chain(now.keys()).filter(leads);
+    let Some(section) = Section::of(path) else { return Vec::new() };
+    if section.name == "templates" {
+        let given = now.get("secrets").and_then(|given| given.as_array()).into_iter().flatten();
+        return given.filter_map(|path| Some(path.as_str()?.to_owned())).collect();
+    }
+    let destination = section.destination_fields().unwrap_or_default();
     // A secret that the writer gives is not sealed yet. One that comes back out of history is.
-    let mut sealed =
-        now.iter().filter(|(_, value)| is_sealed(value)).map(|(name, _)| name).peekable();
+    let sealed = now.iter().filter(|(_, value)| is_sealed(value)).map(|(name, _)| name);
+    let sealed: Vec<&&str> = sealed.collect();
     let differs = |name: &&str| before.get(name) != now.get(name);
-    let is_given = sealed.peek().is_some() && (sealed.any(differs) || leading.any(differs));
+    let is_bound = !sealed.is_empty() && !destination.is_empty();
+    let is_given = is_bound && sealed.into_iter().chain(destination).any(differs);
     is_given.then(|| path.to_owned()).into_iter().collect()
 }

@@ -1,0 +1,154 @@
+//! The secrets of a document, and the digests that bind them to its destination fields.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use data_encoding::BASE64URL_NOPAD;
+use peerage_crdt::{Document, Field, Path, Replica, SignedChange};
+use peerage_types::sealing::is_sealed;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::Fields;
+use super::timeline::Timeline;
+use crate::certs::{CERTS, Slot, imported_key};
+use crate::settings::Section;
+
+const TEMPLATES: &str = "templates";
+
+/// A secret that the destination fields of a document direct.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Secret {
+    /// An encrypted field of the document.
+    Field(Field),
+    /// The secrets of another document, which a template names.
+    Document(String),
+    /// The imported private key of a certificate. Generated keys are not bound, because whoever
+    /// may write `certs/` can have a new one made.
+    ImportedKey(Slot),
+}
+
+impl Secret {
+    /// Returns the document on which `secrets.audit` allows reading this secret of `path`.
+    pub fn source<'a>(&'a self, path: &'a Path) -> &'a str {
+        match self {
+            Self::Document(source) => source,
+            Self::Field(_) | Self::ImportedKey(_) => path.as_str(),
+        }
+    }
+}
+
+impl fmt::Display for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Field(field) => write!(f, "the secret {field}"),
+            Self::Document(source) => write!(f, "the secrets of {source}"),
+            Self::ImportedKey(_) => f.write_str("the imported private key"),
+        }
+    }
+}
+
+/// The SHA-256 of a path, a secret and the destination fields, in base64url.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Binding(pub(super) String);
+
+/// A document of a section that has destination fields.
+pub(super) struct Guarded<'r> {
+    path: &'r Path,
+    section: &'static Section,
+    destination: &'static [&'static str],
+    pub(super) document: Option<&'r Document>,
+    /// The ids of the imported keys of a certificate.
+    pub(super) imported: BTreeMap<Slot, String>,
+    /// The changes that store those keys.
+    imports: Vec<&'r SignedChange>,
+}
+
+impl<'r> Guarded<'r> {
+    /// Returns `None` if no field of the document can direct a secret.
+    pub(super) fn of(replica: &'r Replica, path: &'r Path) -> Option<Self> {
+        let (section, destination) = destination_of(path)?;
+        let (mut imported, mut imports) = (BTreeMap::new(), Vec::new());
+        if let Some(name) = path.as_str().strip_prefix(CERTS) {
+            for (record, document) in replica.documents(&format!("{}{name}", Path::CERT_RECORDS)) {
+                if let Some(slot) = Slot::at(record).filter(|slot| slot.name == name)
+                    && let Some((id, change)) = imported_key::stored(document)
+                {
+                    imported.insert(slot, id);
+                    imports.push(change);
+                }
+            }
+        }
+        let document = replica.document(path);
+        Some(Self { path, section, destination, document, imported, imports })
+    }
+
+    pub(super) fn is_destination(&self, field: &str) -> bool {
+        self.destination.contains(&field)
+    }
+
+    /// Returns whether a change of this field can change a binding.
+    pub(super) fn is_bound(&self, field: &str) -> bool {
+        self.is_destination(field) || self.section.rule(field).is_some_and(|rule| rule.secret)
+    }
+
+    /// Returns the kept changes that touch a bound field, oldest first. Those that decide what a
+    /// field shows are always kept.
+    pub(super) fn changes(&self) -> impl Iterator<Item = &'r SignedChange> {
+        let history = self.document.into_iter().flat_map(Document::history);
+        history
+            .map(|(change, _)| change)
+            .filter(|change| change.remove || change.touched().any(|it| self.is_bound(it.as_str())))
+    }
+
+    /// Returns whether version 0.1 made the latest change to the bindings.
+    pub(super) fn is_legacy(&self) -> bool {
+        // An agent rewrites an imported key for new nodes, which must not end its exemption.
+        let imports = self.imports.iter().copied().filter(|it| it.dot.writer.is_legacy());
+        let latest = self.changes().chain(imports).max_by_key(|change| change.stamp());
+        latest.is_some_and(|change| change.dot.writer.is_legacy())
+    }
+
+    /// Returns the bindings of the document with these fields.
+    pub(super) fn bindings(&self, fields: &Fields) -> BTreeMap<Binding, Secret> {
+        let mut bindings = BTreeMap::new();
+        for (field, sealed) in fields.iter().filter(|(_, value)| is_sealed(value)) {
+            let binding = self.digest(json!(["field", field.as_str(), sealed]), fields, None);
+            bindings.insert(binding, Secret::Field(field.clone()));
+        }
+        if self.section.name == TEMPLATES {
+            let sources = fields.get("secrets").and_then(Value::as_array).into_iter().flatten();
+            for source in sources.filter_map(Value::as_str) {
+                let binding = self.digest(json!(["document", source]), fields, None);
+                bindings.insert(binding, Secret::Document(source.to_owned()));
+            }
+        }
+        for (slot, id) in self.imported.iter().filter(|_| fields.contains_key("folder")) {
+            // The key of a single node never leaves that node, whichever others are named.
+            let binding = self.digest(json!(["key", id]), fields, slot.node.map(|_| "nodes"));
+            bindings.insert(binding, Secret::ImportedKey(slot.clone()));
+        }
+        bindings
+    }
+
+    /// Returns the bindings of all states of a timeline.
+    pub(super) fn bindings_over(&self, timeline: &Timeline) -> BTreeSet<Binding> {
+        timeline.states().flat_map(|fields| self.bindings(&fields).into_keys()).collect()
+    }
+
+    fn digest(&self, secret: Value, fields: &Fields, ignored: Option<&str>) -> Binding {
+        let destination = fields.iter().map(|(field, value)| (field.as_str(), value));
+        let destination: BTreeMap<&str, &Value> = destination
+            .filter(|(field, _)| self.is_destination(field) && Some(*field) != ignored)
+            .collect();
+        let input = json!(["peerage approval 1", self.path.as_str(), secret, destination]);
+        Binding(BASE64URL_NOPAD.encode(&Sha256::digest(input.to_string())))
+    }
+}
+
+/// Returns the section of a document and its destination fields, if it has any.
+pub(super) fn destination_of(path: &Path) -> Option<(&'static Section, &'static [&'static str])> {
+    let section = Section::of(path.as_str())?;
+    Some((section, section.destination_fields().filter(|fields| !fields.is_empty())?))
+}

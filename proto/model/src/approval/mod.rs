@@ -1,0 +1,179 @@
+//! Approvals: a stored secret goes only to a destination that was approved by someone who may read
+//! the secret, or who supplied it.
+//!
+//! A check of each write cannot guarantee that. Fields merge one by one, so concurrent writes, a
+//! selective revert or an expired trial can combine one user's secret with another user's server.
+//! Therefore the rule is enforced where the secret is used:
+//!
+//! - A *binding* is the digest of a secret and the [destination fields] of its document.
+//! - The reserved document `@approval/<path>` lists the approved bindings of `<path>`. Users cannot
+//!   write it; [`record_edits`] updates it in the same commit as the document.
+//! - [`check`] fails for a document with a binding that is not listed. So a write path that
+//!   forgets [`record_edits`] withholds secrets and cannot leak them.
+//!
+//! Version 0.1 records no approvals. A document needs none while the latest change to its secrets
+//! and destination fields is by such a [legacy writer](peerage_crdt::Writer::is_legacy).
+//!
+//! [destination fields]: crate::settings::Section::destination_fields
+
+mod binding;
+#[cfg(test)]
+mod tests;
+mod timeline;
+mod write;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_crdt::{Change, Document, Edit, Field, Path, Replica};
+use serde_json::Value;
+
+pub use self::binding::Secret;
+use self::binding::{Binding, Guarded};
+use self::timeline::Timeline;
+pub use self::write::{Author, DeniedError, fit_commit, record_edits};
+use crate::settings::{SECTIONS, in_force};
+
+/// The path prefix of approval records.
+const ROOT: &str = "@approval/";
+
+/// The field of a record that lists the bindings. All its concurrent values count.
+const APPROVED: &str = "approved";
+
+/// The field that [`Pending::approve`] sets to the time, in milliseconds since 1970.
+const CONFIRMED: &str = "confirmed_ms";
+
+type Fields = BTreeMap<Field, Value>;
+
+/// The secrets of a document may not be used. The message names no document.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "secrets are withheld, because nobody who may read them has approved their destination: \
+     review it with `peerage settings approve`"
+)]
+#[non_exhaustive]
+pub struct UnapprovedError;
+
+/// A document whose secrets are withheld.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Pending {
+    /// The document.
+    pub path: Path,
+    /// The secrets whose destination is not approved.
+    pub secrets: Vec<Secret>,
+    /// The values of the destination fields that are in force.
+    pub destination: BTreeMap<Field, Value>,
+    /// What the record lists after an approval.
+    bindings: BTreeSet<Binding>,
+}
+
+impl Pending {
+    /// Returns what awaits approval in a document, or `None` if its secrets may be used.
+    pub fn of(replica: &Replica, path: &Path) -> Option<Self> {
+        let guarded = Guarded::of(replica, path)?;
+        let mut destination = fields_in_force(path, guarded.document?);
+        let bindings = guarded.bindings(&destination);
+        if bindings.is_empty() || guarded.is_legacy() {
+            return None;
+        }
+        let mut approved = approved(replica, path);
+        let unapproved = bindings.iter().filter(|(binding, _)| !approved.contains(*binding));
+        let secrets: Vec<Secret> = unapproved.map(|(_, secret)| secret.clone()).collect();
+        if secrets.is_empty() {
+            return None;
+        }
+        let current = guarded.bindings_over(&Timeline::of(guarded.document));
+        approved.retain(|binding| current.contains(binding));
+        approved.extend(bindings.into_keys());
+        destination.retain(|field, _| guarded.is_destination(field.as_str()));
+        Some(Self { path: path.clone(), secrets, destination, bindings: approved })
+    }
+
+    /// Returns all documents that await approval and whose path begins with `prefix`.
+    pub fn all(replica: &Replica, prefix: &str) -> Vec<Self> {
+        let paths = guarded_paths(replica).filter(|path| path.begins_with(prefix));
+        paths.filter_map(|path| Self::of(replica, path)).collect()
+    }
+
+    /// Returns the edit that approves the destination. The caller has checked that the user may
+    /// read all [`secrets`](Self::secrets).
+    pub fn approve(&self, now_ms: u64) -> Option<(Path, Edit)> {
+        let (path, mut edit) = listing(&self.path, &self.bindings)?;
+        edit.set.insert(field(CONFIRMED), now_ms.into());
+        Some((path, edit))
+    }
+}
+
+/// Checks that the secrets of a document may go to the destination that is in force. Call it in
+/// the same read of the replica that decrypts them.
+///
+/// # Errors
+/// [`UnapprovedError`].
+pub fn check(replica: &Replica, path: &Path) -> Result<(), UnapprovedError> {
+    Pending::of(replica, path).map_or(Ok(()), |_| Err(UnapprovedError))
+}
+
+/// Returns the records that keep every approval of this replica valid in a copy of its settings.
+pub fn export(replica: &Replica) -> Vec<(Path, Edit)> {
+    let record = |path: &Path| {
+        check(replica, path).ok()?;
+        let guarded = Guarded::of(replica, path)?;
+        let bindings = guarded.bindings(&fields_in_force(path, guarded.document?));
+        listing(path, &bindings.into_keys().collect())
+    };
+    guarded_paths(replica).filter_map(record).collect()
+}
+
+/// Returns whether a path is that of an approval record.
+pub fn is_record(path: &Path) -> bool {
+    path.begins_with(ROOT)
+}
+
+/// Returns the document that a change approves explicitly, by [`Pending::approve`].
+pub fn approved_by(change: &Change) -> Option<Path> {
+    let path = change.path.as_str().strip_prefix(ROOT)?;
+    change.set.contains_key(CONFIRMED).then(|| Path::setting(path).ok())?
+}
+
+fn guarded_paths(replica: &Replica) -> impl Iterator<Item = &Path> {
+    let sections = SECTIONS.iter().filter(|section| section.destination_fields().is_some());
+    sections.flat_map(move |section| {
+        let paths = replica.documents(section.name).map(|(path, _)| path);
+        paths.filter(|path| section.id_in(path.as_str()).is_some())
+    })
+}
+
+fn fields_in_force(path: &Path, document: &Document) -> Fields {
+    let stored = || document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
+    in_force(path, document).unwrap_or_else(|| stored().collect())
+}
+
+/// Returns `None` for a path that leaves no room for the prefix. No section has such documents.
+fn record_path(path: &Path) -> Option<Path> {
+    format!("{ROOT}{path}").parse().ok()
+}
+
+fn record<'r>(replica: &'r Replica, path: &Path) -> Option<&'r Document> {
+    replica.document(&record_path(path)?)
+}
+
+fn approved(replica: &Replica, path: &Path) -> BTreeSet<Binding> {
+    let changes = record(replica, path).into_iter().flat_map(|record| record.siblings(APPROVED));
+    changes.flat_map(|change| listed(change)).collect()
+}
+
+fn listed(change: &Change) -> impl Iterator<Item = Binding> {
+    let list = change.set.get(APPROVED).and_then(Value::as_array).into_iter().flatten();
+    list.filter_map(|digest| Some(Binding(digest.as_str()?.to_owned())))
+}
+
+/// Returns the edit that makes a record list these bindings, or `None` if there are none.
+fn listing(path: &Path, bindings: &BTreeSet<Binding>) -> Option<(Path, Edit)> {
+    let path = record_path(path).filter(|_| !bindings.is_empty())?;
+    let list = bindings.iter().map(|binding| binding.0.as_str()).collect();
+    Some((path, Edit { set: [(field(APPROVED), list)].into(), ..Edit::default() }))
+}
+
+fn field(name: &str) -> Field {
+    name.parse().expect("a word is the name of a field")
+}

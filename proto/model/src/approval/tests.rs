@@ -1,0 +1,336 @@
+use std::time::Duration;
+
+use peerage_crdt::{Actor, COMMIT_CHANGES_MAX, Limits, SignedChange, Writer};
+use peerage_types::id::DataCenterId;
+use peerage_types::identity::Keypair;
+use peerage_types::time::Now;
+use proptest::prelude::*;
+use serde_json::json;
+
+use super::*;
+
+const TARGET: &str = "metrics/influx";
+
+/// Who writes, and with which checks.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum User {
+    Admin,
+    Editor,
+    /// A write path of this version that forgets [`record_edits`].
+    Unchecked,
+    /// Version 0.1.
+    Legacy,
+}
+
+/// Two replicas that exchange changes only when told to.
+struct Pair {
+    replicas: [Replica; 2],
+    unsent: [Vec<SignedChange>; 2],
+    now_ms: u64,
+}
+
+fn path() -> Path {
+    TARGET.parse().unwrap()
+}
+
+/// Returns a value that counts as encrypted. Its text tells whose secret it is.
+fn sealed(text: &str) -> Value {
+    json!({ "$sealed": format!("{}.{text}", "0".repeat(32)) })
+}
+
+/// Returns the edit that sets the members of an object, and unsets those that are null.
+fn edit(fields: &Value) -> Edit {
+    let mut edit = Edit::default();
+    for (name, value) in fields.as_object().unwrap() {
+        match value {
+            Value::Null => drop(edit.unset.insert(field(name))),
+            value => drop(edit.set.insert(field(name), value.clone())),
+        }
+    }
+    edit
+}
+
+impl Pair {
+    /// Returns two replicas with a target on port 1, whose token is the administrator's.
+    fn new(creator: User) -> Self {
+        let replica = |seed| {
+            Replica::new(DataCenterId([7; 16]), Keypair::from_seed([seed; 32]), Limits::default())
+        };
+        let mut pair =
+            Self { replicas: [replica(1), replica(2)], unsent: Default::default(), now_ms: 1_000 };
+        let fields =
+            json!({"type": "influxdb", "server": "db", "port": 1, "token": sealed("admin")});
+        assert!(pair.write(0, creator, edit(&fields)));
+        pair.sync();
+        pair
+    }
+
+    fn now(&self) -> Now {
+        Now { mono: Duration::from_millis(self.now_ms), wall_ms: self.now_ms }
+    }
+
+    /// Writes to the target, and returns whether that was accepted.
+    fn write(&mut self, node: usize, user: User, edit: Edit) -> bool {
+        // The editor supplies her own secrets, and can only replay those of the administrator.
+        let token = edit.set.get("token").map(Value::to_string).unwrap_or_default();
+        let supplies = token.contains(if user == User::Admin { "admin" } else { "editor" });
+        let supplied = supplies.then(|| (path(), field("token"))).into_iter().collect();
+        let mut edits = vec![(path(), edit)];
+        if matches!(user, User::Admin | User::Editor) {
+            let author = Author {
+                name: &format!("{user:?}"),
+                can_read_secrets: &|_| user == User::Admin,
+                supplied: &supplied,
+                reverted_node: None,
+            };
+            let Ok(records) = record_edits(&self.replicas[node], &edits, author) else {
+                return false;
+            };
+            edits.extend(records);
+        }
+        self.commit(node, user, edits)
+    }
+
+    fn commit(&mut self, node: usize, user: User, edits: Vec<(Path, Edit)>) -> bool {
+        self.now_ms += 1;
+        let incarnation =
+            if user == User::Legacy { 1 } else { Writer::tagged_incarnation(1 << 63) };
+        let (actor, now) = (Actor { who: format!("{user:?}"), via: "test".into() }, self.now());
+        let written = self.replicas[node].write_all(edits, actor, incarnation, now);
+        written.map(|(_, outputs)| self.unsent[node].extend(outputs.send)).is_ok()
+    }
+
+    fn set(&mut self, node: usize, user: User, fields: Value) -> bool {
+        self.write(node, user, edit(&fields))
+    }
+
+    fn try_for(&mut self, node: usize, user: User, fields: Value, ms: u64) -> bool {
+        self.write(node, user, Edit { until_ms: Some(self.now_ms + ms), ..edit(&fields) })
+    }
+
+    fn sync(&mut self) {
+        let now = self.now();
+        for node in 0..2 {
+            for change in std::mem::take(&mut self.unsent[node]) {
+                drop(self.replicas[1 - node].merge(change, false, now));
+            }
+        }
+    }
+
+    fn wait(&mut self, ms: u64) {
+        self.now_ms += ms;
+        let now = self.now();
+        self.replicas.iter_mut().for_each(|replica| drop(replica.end_trials(now)));
+    }
+
+    fn is_approved(&self, node: usize) -> bool {
+        check(&self.replicas[node], &path()).is_ok()
+    }
+
+    /// Returns two replicas that have merged the editor's port and server with a new token of the
+    /// administrator.
+    fn pending() -> Self {
+        let mut pair = Self::new(User::Admin);
+        let own = json!({"token": sealed("editor"), "port": 6, "server": "rogue"});
+        assert!(pair.set(1, User::Editor, own));
+        assert!(pair.set(0, User::Admin, json!({"token": sealed("admin2")})));
+        pair.sync();
+        assert!(!pair.is_approved(0) && !pair.is_approved(1));
+        pair
+    }
+}
+
+#[test]
+fn binding_digest_is_stable_across_versions() {
+    let pair = Pair::new(User::Admin);
+    let bindings = Vec::from_iter(approved(&pair.replicas[1], &path()));
+    // SHA-256 of ["peerage approval 1","metrics/influx",["field","token",{"$sealed":"00…0.admin"}],
+    // {"port":1,"server":"db","type":"influxdb"}]
+    assert_eq!(bindings, [Binding("CbMs7iOa53KGVDAoDLvHrJC8tlB2Yy4fRaoBisgU8Us".into())]);
+}
+
+#[test]
+fn legacy_document_works_until_an_unchecked_write_moves_it() {
+    let mut pair = Pair::new(User::Legacy);
+    assert!(pair.is_approved(1));
+    assert!(!pair.set(1, User::Editor, json!({"port": 6})));
+    assert!(pair.set(1, User::Editor, json!({"comment": "x"})) && pair.is_approved(1));
+    assert!(pair.set(1, User::Unchecked, json!({"port": 6})));
+    assert!(!pair.is_approved(1));
+}
+
+#[test]
+fn legacy_node_can_change_an_approved_document() {
+    let mut pair = Pair::new(User::Legacy);
+    assert!(pair.set(1, User::Admin, json!({"port": 2})));
+    pair.sync();
+    for fields in [json!({"port": 3}), json!({"token": sealed("admin2")})] {
+        assert!(pair.set(0, User::Legacy, fields));
+        pair.sync();
+        assert!(pair.is_approved(1));
+    }
+}
+
+#[test]
+fn every_state_of_an_administrators_trials_is_approved() {
+    for creator in [User::Admin, User::Legacy] {
+        let mut pair = Pair::new(creator);
+        assert!(pair.try_for(0, User::Admin, json!({"port": 2}), 100));
+        assert!(pair.try_for(0, User::Admin, json!({"bucket": "b"}), 200));
+        assert!(pair.set(0, User::Admin, json!({"token": sealed("admin2")})));
+        pair.sync();
+        for _ in 0..3 {
+            assert!(pair.is_approved(0) && pair.is_approved(1), "{creator:?} at {}", pair.now_ms);
+            pair.wait(100);
+        }
+    }
+}
+
+#[test]
+fn editors_trial_with_her_own_secret_ends_in_an_approved_state() {
+    for creator in [User::Admin, User::Legacy] {
+        let mut pair = Pair::new(creator);
+        assert!(pair.try_for(0, User::Editor, json!({"token": sealed("editor"), "port": 6}), 100));
+        assert!(pair.is_approved(0));
+        assert!(!pair.set(0, User::Editor, json!({"server": "rogue"})), "it outlasts the trial");
+        pair.wait(200);
+        assert!(pair.is_approved(0));
+    }
+}
+
+#[test]
+fn concurrent_edits_of_one_field_by_administrators_need_no_approval() {
+    let mut pair = Pair::new(User::Admin);
+    assert!(pair.set(0, User::Admin, json!({"port": 2})));
+    assert!(pair.set(1, User::Admin, json!({"port": 3})));
+    pair.sync();
+    assert!(pair.is_approved(0) && pair.is_approved(1));
+}
+
+#[test]
+fn partial_repair_of_a_pending_document_approves_nothing() {
+    let mut pair = Pair::pending();
+    assert!(pair.set(0, User::Admin, json!({"port": 1})));
+    assert!(!pair.is_approved(0), "the server is still the editor's");
+    assert!(pair.set(0, User::Admin, json!({"server": "db"})));
+    assert!(pair.is_approved(0), "this state was approved before");
+
+    let mut pair = Pair::pending();
+    assert!(pair.set(0, User::Admin, json!({"type": "influxdb", "server": "new", "port": 2})));
+    assert!(pair.is_approved(0), "the write names the whole destination");
+}
+
+#[test]
+fn explicit_approval_holds_on_all_nodes_and_ends_with_the_document() {
+    let mut pair = Pair::pending();
+    let pending = Pending::all(&pair.replicas[0], "").pop().unwrap();
+    assert_eq!(pending.secrets, [Secret::Field(field("token"))]);
+    assert_eq!(
+        json!(pending.destination),
+        json!({"port": 6, "server": "rogue", "type": "influxdb"})
+    );
+    assert!(export(&pair.replicas[0]).is_empty(), "a copy must not approve it");
+
+    assert!(pair.commit(0, User::Admin, vec![pending.approve(5).unwrap()]));
+    assert_eq!(approved_by(&pair.unsent[0][0]), Some(path()));
+    pair.sync();
+    assert!(pair.is_approved(1) && export(&pair.replicas[1]).len() == 1);
+
+    assert!(pair.write(1, User::Editor, Edit { remove: true, ..Edit::default() }));
+    assert!(!record(&pair.replicas[1], &path()).unwrap().exists());
+}
+
+#[test]
+fn bulk_commit_leaves_room_for_records() {
+    let edits = |section: &str| {
+        let paths = (0..COMMIT_CHANGES_MAX).map(|n| format!("{section}/n{n}").parse().unwrap());
+        let mut edits = Vec::from_iter(paths.map(|path| (path, Edit::default())));
+        fit_commit(&mut edits, 0);
+        edits.len()
+    };
+    assert_eq!(edits("app"), COMMIT_CHANGES_MAX);
+    assert_eq!(edits("credentials"), COMMIT_CHANGES_MAX / 2 - 1);
+}
+
+#[derive(Debug, Clone)]
+enum Step {
+    Write {
+        node: usize,
+        user: User,
+        fields: Value,
+        trial_ms: Option<u64>,
+    },
+    Remove {
+        node: usize,
+        user: User,
+    },
+    /// The administrator writes the whole document with a new token.
+    Reset {
+        node: usize,
+    },
+    Sync,
+    Wait,
+    Compact {
+        node: usize,
+    },
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let choice = |values: Vec<Value>| prop::option::of(prop::sample::select(values));
+    let token = choice(vec![sealed("admin"), sealed("editor"), Value::Null]);
+    let (port, bucket) = (choice(vec![json!(1), json!(6)]), choice(vec![json!("b"), Value::Null]));
+    let fields = (token, port, bucket).prop_map(|(token, port, bucket)| {
+        let all = [("token", token), ("port", port), ("bucket", bucket)].into_iter();
+        Value::from_iter(all.filter_map(|(name, value)| Some((name, value?))))
+    });
+    let (node, user) = (0..2_usize, prop::sample::select(vec![User::Editor, User::Unchecked]));
+    let write = (node.clone(), user.clone(), fields, prop::option::weighted(0.3, 5..50_u64));
+    prop_oneof![
+        8 => write.prop_map(|(node, user, fields, trial_ms)| Step::Write { node, user, fields, trial_ms }),
+        1 => (node.clone(), user).prop_map(|(node, user)| Step::Remove { node, user }),
+        2 => node.clone().prop_map(|node| Step::Reset { node }),
+        3 => Just(Step::Sync),
+        2 => Just(Step::Wait),
+        1 => node.prop_map(|node| Step::Compact { node }),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(128))]
+
+    /// This holds even for writes that skip the check.
+    #[test]
+    fn no_history_sends_the_administrators_secret_elsewhere(
+        creator in prop::sample::select(vec![User::Admin, User::Legacy]),
+        steps in prop::collection::vec(step(), 1..20),
+    ) {
+        let mut pair = Pair::new(creator);
+        for step in steps {
+            match step {
+                Step::Write { node, user, fields, trial_ms } => {
+                    let until_ms = trial_ms.map(|ms| pair.now_ms + ms);
+                    pair.write(node, user, Edit { until_ms, ..edit(&fields) });
+                }
+                Step::Remove { node, user } => {
+                    pair.write(node, user, Edit { remove: true, ..Edit::default() });
+                }
+                Step::Reset { node } => {
+                    pair.write(node, User::Admin, Edit { remove: true, ..Edit::default() });
+                    let token = sealed(&format!("admin{}", pair.now_ms));
+                    let fields = json!({"type": "influxdb", "server": "db", "port": 1, "token": token});
+                    prop_assert!(pair.set(node, User::Admin, fields) && pair.is_approved(node));
+                }
+                Step::Sync => pair.sync(),
+                Step::Wait => pair.wait(20),
+                Step::Compact { node } => drop(pair.replicas[node].compact()),
+            }
+            for node in (0..2).filter(|node| pair.is_approved(*node)) {
+                let document = pair.replicas[node].document(&path());
+                let used = json!(document.map(|it| fields_in_force(&path(), it)));
+                if used["token"].to_string().contains("admin") {
+                    prop_assert!(used["port"] == 1 && used["bucket"].is_null(), "{used}");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The states that a document passes through as its trials expire. No node writes at an expiry, so
+//! each of these states needs its approval in advance.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_crdt::{Document, Edit, Field};
+
+use super::Fields;
+
+#[derive(Default)]
+pub(super) struct Timeline<'d> {
+    now: Fields,
+    /// The fields after all trials.
+    lasting: Fields,
+    trials: BTreeMap<Field, Trial<'d>>,
+}
+
+struct Trial<'d> {
+    until_ms: u64,
+    author: &'d str,
+}
+
+impl<'d> Timeline<'d> {
+    pub(super) fn of(document: Option<&'d Document>) -> Self {
+        let Some(document) = document else { return Self::default() };
+        let now = document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
+        let now: Fields = now.collect();
+        let mut trials = BTreeMap::new();
+        for tried in document.trials() {
+            let Some(trial) = &tried.change.trial else { continue };
+            let (until_ms, author) = (trial.until_ms, tried.change.actor.who.as_str());
+            let fields = tried.fields.into_iter().cloned();
+            trials.extend(fields.map(|field| (field, Trial { until_ms, author })));
+        }
+        Self { lasting: document.after_trials().unwrap_or_else(|| now.clone()), now, trials }
+    }
+
+    pub(super) fn apply(&mut self, edit: &Edit, author: &'d str) {
+        let all = self.now.keys().chain(self.lasting.keys()).filter(|_| edit.remove);
+        let unset: Vec<Field> = all.chain(&edit.unset).cloned().collect();
+        let set = edit.set.iter().map(|(field, value)| (field.clone(), Some(value)));
+        for (field, value) in unset.into_iter().map(|field| (field, None)).chain(set) {
+            put(&mut self.now, &field, value);
+            match edit.until_ms {
+                Some(until_ms) => drop(self.trials.insert(field, Trial { until_ms, author })),
+                None => {
+                    put(&mut self.lasting, &field, value);
+                    self.trials.remove(&field);
+                }
+            }
+        }
+    }
+
+    /// Returns the present state, and then the state after each expiry.
+    pub(super) fn states(&self) -> impl Iterator<Item = Fields> {
+        let expiries: BTreeSet<u64> = self.trials.values().map(|trial| trial.until_ms).collect();
+        let later = expiries.into_iter().map(|at_ms| {
+            let mut fields = self.now.clone();
+            for (field, _) in self.trials.iter().filter(|(_, trial)| trial.until_ms <= at_ms) {
+                put(&mut fields, field, self.lasting.get(field));
+            }
+            fields
+        });
+        std::iter::once(self.now.clone()).chain(later)
+    }
+
+    /// Returns the fields whose lasting values are hidden by the trial of another user.
+    pub(super) fn tried_by_others(&self, author: &str) -> impl Iterator<Item = &Field> {
+        self.trials.iter().filter(move |(_, trial)| trial.author != author).map(|(field, _)| field)
+    }
+}
+
+fn put(fields: &mut Fields, field: &Field, value: Option<&serde_json::Value>) {
+    match value {
+        Some(value) => fields.insert(field.clone(), value.clone()),
+        None => fields.remove(field),
+    };
+}

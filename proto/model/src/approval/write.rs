@@ -1,0 +1,147 @@
+//! Which approvals a write gives, keeps and withdraws.
+
+use std::collections::BTreeSet;
+
+use peerage_crdt::{COMMIT_CHANGES_MAX, Edit, Field, Path, Replica};
+use peerage_types::id::NodeId;
+
+use super::binding::{Binding, Guarded, Secret, destination_of};
+use super::timeline::Timeline;
+use super::{approved, listed, listing, record, record_path};
+use crate::certs::{CERTS, Slot, imported_key};
+
+/// The user who asks for a write.
+#[derive(Clone, Copy)]
+pub struct Author<'a> {
+    /// The name that history shows.
+    pub name: &'a str,
+    /// Tells whether the user may read the secrets of a document.
+    pub can_read_secrets: &'a dyn Fn(&str) -> bool,
+    /// The secret fields whose plaintext the user gave with this write.
+    pub supplied: &'a BTreeSet<(Path, Field)>,
+    /// The node whose writes this one reverts, if it is `revert --by`.
+    pub reverted_node: Option<NodeId>,
+}
+
+/// A write would redirect a secret that its author may not read and did not supply.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("this write to {path} would bring {secret} to another place")]
+#[non_exhaustive]
+pub struct DeniedError {
+    /// The document that is written.
+    pub path: Path,
+    /// The secret.
+    pub secret: Secret,
+}
+
+/// Returns the edits of approval records that belong into the same commit as `edits`, in which all
+/// secrets are encrypted.
+///
+/// A record lists only the bindings that its document has now or after its trials. So whoever
+/// moves a secret away from a destination also withdraws the approval for it.
+///
+/// # Errors
+/// [`DeniedError`].
+pub fn record_edits(
+    replica: &Replica,
+    edits: &[(Path, Edit)],
+    author: Author<'_>,
+) -> Result<Vec<(Path, Edit)>, DeniedError> {
+    let imports = edits
+        .iter()
+        .filter_map(|(path, edit)| Some((Slot::at(path)?, imported_key::written(edit)?)));
+    let imports: Vec<(Slot, String)> = imports.collect();
+    let records = edits.iter().map(|(path, edit)| {
+        let name = path.as_str().strip_prefix(CERTS);
+        let import = imports.iter().find(|(slot, _)| Some(slot.name.as_str()) == name);
+        record_edit(replica, path, edit, import, author)
+    });
+    records.filter_map(Result::transpose).collect()
+}
+
+/// Drops edits from the end until the rest fits into one commit together with its records and a
+/// new epoch.
+pub fn fit_commit(edits: &mut Vec<(Path, Edit)>, other_changes: usize) {
+    let (mut changes, mut epoch) = (other_changes, 0);
+    edits.retain(|(path, _)| {
+        let record = usize::from(destination_of(path).is_some());
+        epoch |= record;
+        changes += 1 + record;
+        changes + epoch <= COMMIT_CHANGES_MAX
+    });
+}
+
+fn record_edit(
+    replica: &Replica,
+    path: &Path,
+    edit: &Edit,
+    import: Option<&(Slot, String)>,
+    author: Author<'_>,
+) -> Result<Option<(Path, Edit)>, DeniedError> {
+    let Some(mut guarded) = Guarded::of(replica, path) else { return Ok(None) };
+    let mut touched = edit.set.keys().chain(&edit.unset);
+    if !(edit.remove || import.is_some() || touched.any(|it| guarded.is_bound(it.as_str()))) {
+        return Ok(None);
+    }
+    let mut timeline = Timeline::of(guarded.document);
+    let before = guarded.bindings_over(&timeline);
+    let recorded = approved(replica, path);
+    let valid = if guarded.is_legacy() { &before } else { &recorded };
+    let is_pending = !before.is_subset(valid);
+    timeline.apply(edit, author.name);
+    guarded.imported.extend(import.cloned());
+
+    // The author approves what the document shows, not what another user's trial hides.
+    let is_hidden = timeline.tried_by_others(author.name).any(|it| guarded.is_bound(it.as_str()));
+    let mut after = BTreeSet::new();
+    for (nth, fields) in timeline.states().enumerate() {
+        for (binding, secret) in guarded.bindings(&fields) {
+            let is_supplied = match &secret {
+                Secret::Field(field) => {
+                    author.supplied.contains(&(path.clone(), field.clone()))
+                        && fields.get(field) == edit.set.get(field)
+                }
+                Secret::ImportedKey(slot) => import.is_some_and(|(imported, _)| imported == slot),
+                Secret::Document(_) => false,
+            };
+            let is_new = !before.contains(&binding) && !valid.contains(&binding);
+            if is_new && !is_supplied && !(author.can_read_secrets)(secret.source(path)) {
+                return Err(DeniedError { path: path.clone(), secret });
+            }
+            // Reverting one node, or editing a document that awaits approval, can keep
+            // destination fields that the author has not looked at.
+            let is_deliberate = || {
+                let mut destination =
+                    fields.keys().filter(|it| guarded.is_destination(it.as_str()));
+                was_approved(replica, path, &binding)
+                    || match author.reverted_node {
+                        Some(node) => guarded.changes().all(|change| {
+                            change.dot.writer.is_legacy() || change.dot.writer.node == node
+                        }),
+                        None => !is_pending || destination.all(|it| edit.set.contains_key(it)),
+                    }
+            };
+            let approves = (is_supplied || is_new && is_deliberate()) && (nth == 0 || !is_hidden);
+            if approves || valid.contains(&binding) {
+                after.insert(binding);
+            }
+        }
+    }
+    if after == recorded {
+        return Ok(None);
+    }
+    Ok(listing(path, &after).or_else(|| emptying(replica, path)))
+}
+
+fn was_approved(replica: &Replica, path: &Path, binding: &Binding) -> bool {
+    let mut history = record(replica, path).into_iter().flat_map(|record| record.history());
+    history.any(|(change, _)| listed(change).any(|it| it == *binding))
+}
+
+/// Returns the edit that unsets all fields of a record, so that garbage collection can drop it.
+fn emptying(replica: &Replica, path: &Path) -> Option<(Path, Edit)> {
+    let record = record(replica, path)?;
+    let is_set = |name: &&str| record.siblings(name).any(|change| change.set.contains_key(*name));
+    let unset = [super::APPROVED, super::CONFIRMED].into_iter().filter(is_set).map(super::field);
+    Some((record_path(path)?, Edit { unset: unset.collect(), ..Edit::default() }))
+}
