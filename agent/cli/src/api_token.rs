@@ -29,7 +29,7 @@ pub struct CreateArgs {
     /// Whose rights it gets
     #[arg(long, value_name = "NAME")]
     user: String,
-    /// What it may be used for: read, all, or ROLE@PATH; may be repeated [default: read]
+    /// What it may be used for: read (without secrets), secrets, all, or ROLE@PATH; may be repeated [default: read]
     #[arg(long, value_name = "SCOPE")]
     scope: Vec<String>,
     /// After how long it expires, 0 for never [default: 90d]

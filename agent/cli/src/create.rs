@@ -1,7 +1,7 @@
 //! `peerage create`.
 
 use clap::Args;
-use peerage_api::node::Create;
+use peerage_api::node::CreateDataCenter;
 
 use super::{Client, Console, Outcome};
 
@@ -10,16 +10,26 @@ use super::{Client, Console, Outcome};
 pub struct CreateArgs {
     /// What the Data Center shall be called
     name: String,
+    /// Let other users of the hosts see only `status` and `members`, not settings, users or sessions
+    #[arg(long)]
+    private: bool,
 }
 
 pub(super) async fn create(args: CreateArgs, client: &Client, console: &mut Console) -> Outcome {
-    let request = Create { name: args.name };
+    let request = CreateDataCenter { name: args.name, private: args.private };
     let created = console.attend("founding", client.call(&request)).await?;
     if console.wants_json() {
         return console.json(&created);
     }
     let (datacenter, node) = (&created.datacenter.name, &created.node.name);
     console.say(format_args!("founded {datacenter}, with {node} as its first node"));
+    console.say(match request.private {
+        true => "users other than root and the group peerage see only `status` and `members`",
+        false => {
+            "every user of its hosts can read all settings, users and sessions, but no secrets; \
+             `peerage grant remove default:others` ends that"
+        }
+    });
     console.say("the next node: run `peerage invite` here, and paste what it prints there");
     Ok(())
 }

@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand};
 use peerage_api::access::{
-    AddUser, CanUser, EndSession, ListSessions, ListUsers, RemoveUser, SetCodes, SetPassword,
-    SetUser, SignOut, User,
+    AddUser, CanUser, ChangePassword, EndSession, ListSessions, ListUsers, PasswordChanged,
+    RemoveUser, SetCodes, SetUser, SignOut, User,
 };
 use peerage_api::{ApiError, ErrorCode, Span};
 
@@ -27,7 +27,7 @@ pub enum UserCommand {
     },
     /// Change a user
     Set(SetArgs),
-    /// Keep a user from signing in and from using its rights, until it is enabled again
+    /// End the sessions of a user, and block its sign-in and tokens until it is enabled again
     Disable {
         /// Its name, or its id
         name: String,
@@ -49,6 +49,9 @@ pub enum UserCommand {
         /// Read the password from the first line of stdin
         #[arg(long)]
         password_stdin: bool,
+        /// Also revoke all its tokens. Use this if the old password was stolen
+        #[arg(long)]
+        revoke_tokens: bool,
     },
     /// Have a user show a one-time code from an app beside its password
     Totp(TotpArgs),
@@ -155,11 +158,10 @@ pub(super) async fn run(command: UserCommand, client: &Client, console: &mut Con
             let gone = client.call(&RemoveUser { user: name }).await?;
             super::group::removed(&gone, "user", console)
         }
-        UserCommand::Passwd { name, password_stdin } => {
+        UserCommand::Passwd { name, password_stdin, revoke_tokens } => {
             let password = new_password(password_stdin, console)?;
-            let request = SetPassword { user: name, password, current: None };
-            let user = client.call(&request).await?;
-            done(&user, "has another password, and is signed out everywhere", console)
+            let request = ChangePassword { user: name, password, current: None, revoke_tokens };
+            print_password_change(&client.call(&request).await?, console)
         }
         UserCommand::Totp(args) => totp(args, client, console).await,
         UserCommand::Can { name, right, path } => can(name, right, path, client, console).await,
@@ -195,6 +197,29 @@ async fn add(args: AddArgs, client: &Client, console: &mut Console) -> Outcome {
         console.say(format_args!(
             "  `peerage grant add --to user:{name} --role ROLE --path /` gives it rights"
         ));
+    }
+    Ok(())
+}
+
+fn print_password_change(changed: &PasswordChanged, console: &mut Console) -> Outcome {
+    if console.wants_json() {
+        return console.json(changed);
+    }
+    let name = &changed.user.name;
+    console.say(format_args!("{name} has another password, and is signed out everywhere"));
+    for token in &changed.revoked_tokens {
+        console.say(format_args!("the token {} is revoked", token.name));
+    }
+    if !changed.tokens.is_empty() {
+        console.warn("these tokens still work:");
+        for token in &changed.tokens {
+            let (scopes, created) = (token.scopes.join(" "), &token.created);
+            console.say(format_args!("  {} ({scopes}), created {created}", token.name));
+        }
+        console.say(
+            "  if the old password was stolen, repeat this with --revoke-tokens, or run \
+             `peerage token revoke NAME`",
+        );
     }
     Ok(())
 }

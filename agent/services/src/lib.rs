@@ -4,6 +4,7 @@
 pub mod access;
 pub mod acme;
 pub mod apply;
+mod approval;
 pub mod certs;
 pub mod challenges;
 pub mod guests;

@@ -17,6 +17,7 @@ mod joining;
 mod membership;
 mod over_http;
 mod pages;
+mod permissions;
 mod rights;
 mod secrets;
 mod sections;

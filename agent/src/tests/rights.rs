@@ -58,6 +58,8 @@ const TAKES: &[(&str, &str, &str, &str)] = &[
     ("POST", "inspect", "dc.audit", "/"),
     ("GET", "sections", "settings.audit", "any"),
     ("GET", "secrets", "settings.audit", "any"),
+    ("GET", "approvals", "settings.audit", "any"),
+    ("POST", "approvals/{*path}", "settings.modify", "/settings/x"),
     ("GET", "settings", "settings.audit", "any"),
     ("GET", "settings/{*path}", "settings.audit", "/settings/x"),
     ("PATCH", "settings/{*path}", "settings.modify", "/settings/x"),
@@ -366,6 +368,37 @@ mod system {
     #[tokio::test]
     async fn the_truth_table_holds_on_the_socket_over_https_and_through_another_node() {
         check_truth_table(true).await;
+    }
+
+    #[tokio::test]
+    async fn private_cluster_leaves_other_users_status_and_members() {
+        let first = Agent::start().await;
+        first.do_it("create lab --private").await;
+        let second = first.with_member("pve-2").await;
+        let allowed = ["status", "members", "nodes/pve-1/status"];
+        let refused = [
+            "settings",
+            "settings/x",
+            "watch",
+            "events",
+            "invites",
+            "guests",
+            "certs",
+            "access/groups",
+            "access/sessions?user=x",
+        ];
+        for agent in [&first, &second] {
+            let get =
+                async |path| as_nobody(&agent.socket, &format!("GET /api/v1/{path}"), "").await;
+            for (paths, status) in [(&allowed[..], 200), (&refused, 403)] {
+                for path in paths {
+                    assert_eq!(get(*path).await.status, status, "{path}");
+                }
+            }
+            assert_eq!(get("members").await.json().as_array().map(Vec::len), Some(2));
+            assert_eq!(get("access/users").await.json(), json!([]));
+            assert_eq!(get("access/grants").await.json(), json!([]));
+        }
     }
 
     #[tokio::test]

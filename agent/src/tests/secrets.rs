@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use peerage_proto::api::Exit;
-use serde_json::json;
+use peerage_proto::certs::KeyType;
+use peerage_proto::replica::{Actor, Edit};
+use serde_json::{Value, json};
 
 use super::agent::Agent;
+use super::certs::self_signed;
 
 /// How long a state may take to come.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -164,4 +167,120 @@ async fn a_secret_goes_to_another_server_only_for_those_who_know_it() {
         let answer = agent.ask_with("PATCH /api/v1/settings/notify/phone", &who, &body).await;
         assert_eq!(answer.status, status, "{set}: {answer:?}");
     }
+}
+
+/// Adds the user `eve` with a role, and returns the header with her token.
+async fn eve(agent: &Agent, role: &str) -> String {
+    agent.do_it("user add eve").await;
+    agent.do_it(&format!("grant add --to user:eve --role {role} --path /")).await;
+    agent.bearer("eve", "eve", "all").await
+}
+
+/// Writes a field as a write path would that knows nothing of approvals.
+async fn write_unchecked(agent: &Agent, path: &str, field: &str, value: Value) {
+    let edit = Edit { set: [(field.parse().unwrap(), value)].into(), ..Edit::default() };
+    let replica = agent.node.membership().unwrap().replica.clone();
+    replica.write(path.parse().unwrap(), edit, Actor::agent(), false).await.unwrap();
+}
+
+#[tokio::test]
+async fn imported_key_moves_only_for_those_who_supply_or_may_read_it() {
+    let agent = Agent::founder().await;
+    let (eve, (chain, key)) = (eve(&agent, "Operator").await, self_signed());
+    let import = async |fields: Value| {
+        let body = json!({"chain": chain, "key": key, "fields": fields}).to_string();
+        agent.ask_with("POST /api/v1/certs/shop/import", &eve, &body).await
+    };
+    let imported = import(json!({"folder": "/etc/ssl/shop"})).await;
+    assert_eq!(imported.status, 200, "{imported:?}");
+
+    for (line, body) in [
+        ("PATCH /api/v1/settings/certs/shop", r#"{"set": {"owner": "nobody"}}"#),
+        ("POST /api/v1/certs/shop", r#"{"fields": {"owner": "nobody"}}"#),
+    ] {
+        let refused = agent.ask_with(line, &eve, body).await;
+        assert!(refused.status == 403 && refused.body.contains("import"), "{refused:?}");
+    }
+    assert_eq!(import(json!({"owner": "www-data"})).await.status, 200);
+    assert_eq!(agent.do_it("settings approve --json").await.json(), json!([]));
+
+    write_unchecked(&agent, "certs/shop", "owner", json!("nobody")).await;
+    let withheld = async {
+        while !agent.do_it("cert show shop --json").await.out.contains("settings approve") {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, withheld).await.expect("the deployment is refused");
+}
+
+#[tokio::test]
+async fn acme_plugin_and_account_do_not_use_unapproved_secrets() {
+    let agent = Agent::founder().await;
+    for words in [
+        "settings set acme/plugins/dns type=rfc2136 server=127.0.0.1 key-name=k key=aHVudGVyMg==",
+        "settings set acme/accounts/ca directory=https://127.0.0.1:1/ url=https://127.0.0.1:1/a",
+    ] {
+        agent.do_it(words).await;
+    }
+    let key = crate::certs::x509::generate(KeyType::P256).unwrap();
+    agent.run_with("settings set acme/accounts/ca key=-", &key, Default::default()).await;
+    write_unchecked(&agent, "acme/plugins/dns", "server-port", json!(1)).await;
+    write_unchecked(&agent, "acme/accounts/ca", "directory", json!("https://127.0.0.1:2/")).await;
+
+    for words in ["acme plugin test dns example.org", "acme account deactivate ca --yes"] {
+        let failed = agent.run(words).await;
+        assert!(failed.err.contains("settings approve"), "{words}: {failed:?}");
+    }
+}
+
+#[tokio::test]
+async fn document_page_shows_a_withheld_secret_and_approves_only_what_it_showed() {
+    let agent = Agent::founder().await;
+    agent.do_it("settings set credentials/db value=hunter2 units=db.service").await;
+    write_unchecked(&agent, "credentials/db", "units", json!(["<b>.service"])).await;
+    let (root, eve) = (agent.signed_in().await, eve(&agent, "SettingsEditor").await);
+    let page =
+        async |who: &str| agent.browse("GET /settings/credentials/db", &[who], "").await.body;
+    let (form, kind) =
+        ("/approve/credentials/db", "content-type: application/x-www-form-urlencoded");
+    let etag = async || {
+        let pending = agent.do_it("settings approve --json").await.json();
+        format!("etag={}", pending[0]["etag"].as_str().unwrap())
+    };
+    let approve =
+        async |etag: String| agent.browse(&format!("POST {form}"), &[&root, kind], &etag).await;
+
+    assert!(page(&root).await.contains(form) && !page(&root).await.contains("<b>.service"));
+    assert!(page(&eve).await.contains("withheld") && !page(&eve).await.contains(form));
+    let unasked = agent.run("settings approve credentials/db").await;
+    assert!(unasked.exit != Exit::Done && unasked.err.contains("--yes"), "{unasked:?}");
+
+    let stale = etag().await;
+    write_unchecked(&agent, "credentials/db", "units", json!(["other.service"])).await;
+    assert_eq!(approve(stale).await.status, 412);
+    assert_eq!(approve(etag().await).await.status, 303);
+    assert!(!page(&root).await.contains("withheld"));
+    assert!(agent.do_it("settings approve credentials/db").await.err.contains("needs no approval"));
+    assert_eq!(agent.run("settings approve credentials/none").await.exit, Exit::NotFound);
+}
+
+#[tokio::test]
+async fn restore_keeps_approvals_and_private_permissions() {
+    let old = Agent::start().await;
+    old.do_it("create lab --private").await;
+    for name in ["good", "bad"] {
+        old.do_it(&format!("settings set templates/{name} text=x file=/{name} secrets=app/db"))
+            .await;
+    }
+    write_unchecked(&old, "templates/bad", "owner", json!("nobody")).await;
+    let backup = old.folder().join("backup.peerage");
+    old.do_it(&format!("backup {}", backup.display())).await;
+
+    let new = Agent::start().await;
+    new.do_it(&format!("restore {} --yes", backup.display())).await;
+
+    let pending = new.do_it("settings approve --json").await.json();
+    assert_eq!((&pending[0]["path"], &pending[1]), (&json!("templates/bad"), &Value::Null));
+    let grants = new.do_it("grant list").await.out;
+    assert!(grants.contains("StatusViewer") && !grants.contains("default:others"), "{grants}");
 }

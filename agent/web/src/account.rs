@@ -5,19 +5,19 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::ApiError;
 use peerage_api::access::{
-    EndSession, GetSelf, ListSessions, ListTokens, Myself, Session, SetPassword,
+    ChangePassword, EndSession, GetSelf, ListSessions, ListTokens, Myself, Session,
 };
 use peerage_model::access::Verb;
 use serde::Deserialize;
 
 use super::codes;
 use super::page::{Width, answering, field, panel, wrong};
-use super::permissions::own_tokens;
+use super::permissions::{own_tokens, revoke_checkbox};
 use super::sessions;
 use super::view::View;
 
 pub(super) async fn show(view: View) -> Response {
-    page(&view, None).await
+    page(&view, None, false).await
 }
 
 /// What the forms send.
@@ -28,6 +28,7 @@ pub(super) struct Typed {
     session: Option<String>,
     current: String,
     password: String,
+    revoke_tokens: bool,
 }
 
 /// Ends a session, or takes another password.
@@ -40,16 +41,17 @@ pub(super) async fn change(view: View, Form(typed): Form<Typed>) -> Response {
                 Err(_) => String::new(),
             };
             let (password, current) = (typed.password, Some(typed.current));
-            view.ask(SetPassword { user, password, current }).await.map(drop)
+            let revoke_tokens = typed.revoke_tokens;
+            view.ask(ChangePassword { user, password, current, revoke_tokens }).await.map(drop)
         }
     };
     match done {
         Ok(()) => Redirect::to("/account").into_response(),
-        Err(error) => page(&view, Some(&error)).await,
+        Err(error) => page(&view, Some(&error), typed.revoke_tokens).await,
     }
 }
 
-async fn page(view: &View, error: Option<&ApiError>) -> Response {
+async fn page(view: &View, error: Option<&ApiError>, revoke_tokens: bool) -> Response {
     let asked = async {
         let myself = view.ask(GetSelf {}).await?;
         Ok((myself, view.ask(ListSessions::default()).await?.all()))
@@ -90,6 +92,7 @@ async fn page(view: &View, error: Option<&ApiError>) -> Response {
                     div.body.fields.two {
                         (field("current", words.current, "", &input("current", "current-password")))
                         (field("password", words.new_password, words.password_help, &input("password", "new-password")))
+                        (revoke_checkbox(view, &tokens, revoke_tokens))
                     }
                     div.foot { button.btn { (words.change_it) } span.why { (words.signs_out) } }
                 }

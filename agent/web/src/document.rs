@@ -189,6 +189,7 @@ async fn page(
     let contested = view.contested(path).await;
     let can_reveal = document.is_some_and(|document| document.fields.values().any(is_sealed))
         && view.why_not(Verb::audit(Area::Secrets).on(Resource::Setting(path))).is_none();
+    let withheld = super::approval::notice(view, path).await;
     let facts = html! {
         @match document {
             Some(document) => {
@@ -221,6 +222,7 @@ async fn page(
             (receipt)
             @if let Some(error) = error { (wrong(error)) }
             (section::unfit(view, document))
+            (withheld)
             (tried(view, document))
             @if !contested.is_empty() {
                 div.notice.warned {

@@ -8,6 +8,7 @@
 mod account;
 mod age;
 mod all_settings;
+mod approval;
 mod assets;
 mod backup;
 mod certs;
@@ -113,6 +114,7 @@ fn of_data_center(agent: &Agent) -> Router<Agent> {
         .route("/revert/{*path}", post(change::revert).get(first))
         .route("/undo/{*path}", post(change::undo).get(first))
         .route("/confirm/{*path}", post(change::confirm).get(first))
+        .route("/approve/{*path}", post(approval::approve).get(first))
         .route("/history/{*path}", get(history::show))
         .route("/effects/{*path}", get(effects::show).post(effects::test))
         .route("/reveal/{*path}", post(reveal::reveal).get(first))

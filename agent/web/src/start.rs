@@ -4,18 +4,19 @@ use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::ApiError;
-use peerage_api::node::{Create, GetStatus, Status};
+use peerage_api::node::{CreateDataCenter, GetStatus, Status};
 use serde::Deserialize;
 
 use super::crest::crest;
 use super::identity;
-use super::page::{Width, amiss, answering, coded, field, notices, panel, short, wrong};
+use super::page::{Width, amiss, answering, check, coded, field, notices, panel, short, wrong};
 use super::view::View;
 
 /// What was typed into the forms of the first page.
 #[derive(Default)]
 pub(super) struct Typed<'t> {
     pub(super) name: &'t str,
+    pub(super) private: bool,
     pub(super) token: &'t str,
     /// Why the Join Information cannot be read, in the reader's language.
     pub(super) mistake: Option<&'t str>,
@@ -56,14 +57,14 @@ pub(super) async fn show(view: &View, typed: Typed<'_>, error: Option<&ApiError>
                     }
                 }
             }
-            div.two-ways { (creating(view, typed.name)) (joining(view, typed.token)) }
+            div.two-ways { (creating(view, typed.name, typed.private)) (joining(view, typed.token)) }
             (panel(words.this_host, &this_host(view, &status)))
         }
     };
     answering(error, view.page(words.title, Width::Wide, &content))
 }
 
-fn creating(view: &View, typed: &str) -> Markup {
+fn creating(view: &View, typed: &str, private: bool) -> Markup {
     let words = &view.words().start;
     let name = html! {
         input #name name="name" value=(typed) required maxlength="64" autocomplete="off";
@@ -74,6 +75,7 @@ fn creating(view: &View, typed: &str) -> Markup {
             div.body {
                 p.soft { (words.for_first) }
                 (field("name", words.name, words.name_help, &name))
+                (check("private", words.private, words.private_help, private))
                 ul.dots.small { li { (words.no_quorum) } li { (words.no_role) } }
                 p.soft.small { (coded(words.from_backup)) }
             }
@@ -117,13 +119,16 @@ fn this_host(view: &View, status: &Status) -> Markup {
 #[derive(Deserialize)]
 pub(super) struct Founding {
     name: String,
+    #[serde(default)]
+    private: bool,
 }
 
 pub(super) async fn create(view: View, Form(founding): Form<Founding>) -> Response {
-    match view.ask(Create { name: founding.name.clone() }).await {
+    let Founding { name, private } = founding;
+    match view.ask(CreateDataCenter { name: name.clone(), private }).await {
         Ok(_) => Redirect::to("/").into_response(),
         Err(error) => {
-            show(&view, Typed { name: &founding.name, ..Typed::default() }, Some(&error)).await
+            show(&view, Typed { name: &name, private, ..Typed::default() }, Some(&error)).await
         }
     }
 }

@@ -147,7 +147,7 @@ pub struct Event {
 }
 
 impl Item for Event {
-    /// An event about users, a document or a guest is for those who may look at these.
+    /// An event about users, a document, a certificate or a guest is for those who may look at these.
     fn right(&self) -> Option<Right<'_>> {
         let document = self.data.get("path").and_then(Value::as_str);
         let text = |name: &str| self.data.get(name).and_then(Value::as_str);
@@ -158,7 +158,12 @@ impl Item for Event {
             ("access" | "signed-in" | "sign-in-failed", _) => {
                 Verb::audit(Area::Access).on(Resource::Access)
             }
-            ("settings", Some(path)) => Verb::audit(Area::Settings).on(Resource::Setting(path)),
+            ("settings" | "secrets", Some(path)) => {
+                Verb::audit(Area::Settings).on(Resource::Setting(path))
+            }
+            ("certificate", _) => {
+                Verb::audit(Area::Cert).on(Resource::Cert(text("name").unwrap_or_default()))
+            }
             _ => {
                 // The name is that of the time of the event; the id stays.
                 let id = self.data.get("id").and_then(Value::as_str);

@@ -15,6 +15,7 @@
 
 pub mod access;
 pub mod apply;
+pub mod approvals;
 pub mod backup;
 pub mod certs;
 pub mod deeds;

@@ -181,6 +181,30 @@ pub struct Notice {
 }
 
 /// Founds a Data Center on this node, which must be standalone.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Create")]
+pub struct CreateDataCenter {
+    /// The name of the Data Center.
+    pub name: String,
+    /// Whether the other users of the hosts may see only the state of the nodes. By default they may
+    /// read all settings, users and sessions, but no secrets.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub private: bool,
+}
+
+impl Operation for CreateDataCenter {
+    type Answer = Whole<Created>;
+    const METHOD: Method = Create::METHOD;
+    const PATH: &'static str = Create::PATH;
+    const VERB: Verb = Create::VERB;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Root
+    }
+}
+
+/// [`CreateDataCenter`] with the default permissions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Create {

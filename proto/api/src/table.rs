@@ -27,7 +27,7 @@ macro_rules! operations {
         $each! {
             $($($words)*;)?
             $crate::node::GetStatus,
-            $crate::node::Create,
+            $crate::node::CreateDataCenter,
             $crate::node::RenameDataCenter,
             $crate::node::Join,
             $crate::node::CheckJoin,
@@ -64,6 +64,8 @@ macro_rules! operations {
             $crate::invites::Inspect,
             $crate::schema::ListSections,
             $crate::secrets::ListExposed,
+            $crate::approvals::ListPendingApprovals,
+            $crate::approvals::ApproveDestination,
             $crate::settings::ListDocuments,
             $crate::settings::GetDocument,
             $crate::settings::SetFields,
@@ -110,7 +112,7 @@ macro_rules! operations {
             $crate::access::AddUser,
             $crate::access::SetUser,
             $crate::access::RemoveUser,
-            $crate::access::SetPassword,
+            $crate::access::ChangePassword,
             $crate::access::SetCodes,
             $crate::access::CanUser,
             $crate::access::SignOut,
@@ -140,3 +142,6 @@ macro_rules! are_in_table {
 }
 
 crate::operations!(are_in_table);
+
+// Released requests whose routes are served by a type with more fields.
+are_in_table!(crate::node::Create, crate::access::SetPassword);

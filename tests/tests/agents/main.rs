@@ -32,6 +32,7 @@ mod notices;
 mod overlay;
 mod refusals;
 mod restarts;
+mod secret_destinations;
 mod settings;
 mod signals;
 mod slips;

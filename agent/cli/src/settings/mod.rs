@@ -1,5 +1,6 @@
 //! `peerage settings`: one command per verb.
 
+mod approve;
 mod compact;
 mod deeds;
 mod edit;
@@ -67,6 +68,12 @@ pub enum SettingsCommand {
     Settle(write::SettleArgs),
     /// List the secrets that nodes know which are gone, until you set new ones
     Secrets,
+    /// List secrets that are withheld from their destination, or approve one such destination
+    ///
+    /// A stored secret goes only to a destination that was set by someone who may read the secret, or
+    /// who supplied it. Concurrent edits, a revert or an expired trial can leave a document with another
+    /// one. Approving takes the right secrets.audit.
+    Approve(approve::ApproveArgs),
     /// Check that each change which this node keeps is signed by the node that it names
     Verify,
     /// Tell which nodes do not hold the same settings yet, and why
@@ -110,6 +117,7 @@ pub(super) async fn run(
         SettingsCommand::Conflicts => show::conflicts(client, console).await,
         SettingsCommand::Settle(args) => write::settle(args, client, console).await,
         SettingsCommand::Secrets => show::secrets(client, console).await,
+        SettingsCommand::Approve(args) => approve::approve(args, client, console).await,
         SettingsCommand::Verify => going_back::verify(client, console).await,
         SettingsCommand::Lag => lag::lag(client, console).await,
         SettingsCommand::Status(args) => effects::status(args, client, console).await,

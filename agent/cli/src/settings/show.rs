@@ -16,6 +16,7 @@ use peerage_api::{ApiError, ErrorCode, Since, composed};
 use super::super::completion::{fields as fields_to_name, nodes, paths};
 use super::super::table::Table;
 use super::super::text::{bare, change, count, one_line, printable, value};
+use super::approve::warn_if_pending;
 use super::{Client, Console, Outcome, deeds};
 
 /// List documents with their fields.
@@ -143,6 +144,7 @@ fn all_opened<'d>(unopened: impl Iterator<Item = (&'d String, &'d String)>) -> O
 pub(super) async fn get(args: GetArgs, client: &Client, console: &mut Console) -> Outcome {
     let request =
         GetDocument { path: args.path, at: args.at, full: args.full, reveal: args.reveal };
+    let is_current = args.file.is_none() && request.at.is_none();
     let document = asked(args.file, client, console)?.call(&request).await?;
     let Some(field) = args.field else {
         if console.wants_json() {
@@ -150,6 +152,9 @@ pub(super) async fn get(args: GetArgs, client: &Client, console: &mut Console) -
         }
         console.table(&fields(&document.fields, document.meta.as_ref()))?;
         warn_of(&document.path, &document.faults, console);
+        if is_current {
+            warn_if_pending(&document.path, client, console).await;
+        }
         for tried in &document.tried {
             let fields = tried.fields.join(", ");
             console.say(format_args!(

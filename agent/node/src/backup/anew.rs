@@ -3,6 +3,7 @@
 use peerage_cluster::roster::{Roster, one_name};
 use peerage_crdt::{Document, Edit, Field, Path, SignedChange};
 use peerage_model::access::{Access, Touch};
+use peerage_model::approval;
 use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
@@ -29,7 +30,8 @@ impl Backup {
         let was = predecessor(&self.roster, me, name);
         let takes_place = |node: &NodeId| (Some(*node) == was).then_some(me);
         let access = Access::anew(&self.access, &self.roster, takes_place, touch);
-        let edits = self.replica.documents("").map(shown).chain(access.edits).collect();
+        let records = access.edits.into_iter().chain(approval::export(&self.replica));
+        let edits = self.replica.documents("").map(shown).chain(records).collect();
         let lost = self.replica.conflicts().map(|(path, conflicts)| {
             let fields: Vec<&str> = conflicts.iter().map(|c| c.field.as_str()).collect();
             let fields = fields.join(", ");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use peerage_cluster::roster::{Ending, Roster, RosterEvent};
-use peerage_crdt::SignedChange;
+use peerage_crdt::{Path, SignedChange};
 use peerage_model::access::Access;
 use peerage_swim::liveness::{LivenessEvent, Return, State, Why};
 use peerage_types::id::NodeId;
@@ -145,6 +145,15 @@ impl Happening {
         let node = Some(roster.name_of(&change.dot.writer.node));
         let data = json!({ "stamp": change.stamp().to_string() });
         Some(Self { kind: "access", node, message, data })
+    }
+
+    /// Returns the event for an explicit approval of where the secrets of `path` go.
+    pub(crate) fn of_approval(change: &SignedChange, path: &Path, roster: &Roster) -> Self {
+        let (who, on) = (&change.actor.who, roster.name_of(&change.dot.writer.node));
+        let message =
+            format!("{path}: the destination of its secrets was approved by {who} on {on}");
+        let data = json!({ "path": path, "stamp": change.stamp().to_string() });
+        Self { kind: "secrets", node: Some(on), message, data }
     }
 
     /// A trial that nobody confirmed: its fields hold again what they held before.

@@ -7,6 +7,7 @@ use peerage_cluster::roster::Roster;
 use peerage_crdt::SignedChange;
 use peerage_host::clock::Clock;
 use peerage_model::access::Access;
+use peerage_model::approval;
 use tokio::sync::{Notify, watch};
 
 use super::outbound::MeshOutbox;
@@ -52,6 +53,12 @@ impl Outlet for Commits {
         let rights = changes.iter().filter(|change| Access::reads(&change.path));
         let rights = rights.filter_map(|c| Happening::of_access(c, &views.access, &views.roster));
         self.happenings.tell_all(rights.collect::<Vec<_>>(), at_ms);
+        // An explicit approval changes no document, so its consumers need a signal of their own.
+        for change in changes {
+            let Some(path) = approval::approved_by(change) else { continue };
+            self.happenings.tell(Happening::of_approval(change, &path, &views.roster), at_ms);
+            self.changes.tell(change.clone(), at_ms);
+        }
         match settings().count() {
             0 => return,
             1..=HAPPENINGS_MAX => {

@@ -20,7 +20,7 @@ use super::{Node, NodeError};
 use crate::admission::join::{Dialler, JoinError, Joiner, NotDialled};
 use crate::admission::steps::Steps;
 use crate::membership::Membership;
-use crate::replica::WriteFailure;
+use crate::replica::{Edits, WriteFailure, incarnation};
 
 /// How long finding out whether this node would be let in may take.
 const CHECKED_WITHIN: Duration = Duration::from_secs(8);
@@ -46,6 +46,19 @@ impl Node {
     /// # Errors
     /// [`NodeError`].
     pub async fn create(&self, name: &str, actor: Actor) -> Result<Arc<Membership>, NodeError> {
+        self.create_with(name, actor, Edits::new()).await
+    }
+
+    /// Founds a Data Center whose first commit also has these edits.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn create_with(
+        &self,
+        name: &str,
+        actor: Actor,
+        initial: Edits,
+    ) -> Result<Arc<Membership>, NodeError> {
         let mut turn = self.turning.lock().await;
         self.check_standalone()?;
         let name = datacenter_name(name)?;
@@ -57,8 +70,9 @@ impl Node {
         let admission =
             Roster::default().admission(&me, &own, &self.addresses(), None, now.wall_ms);
         let founding = Roster::founding(&name, now.wall_ms);
-        let edits = vec![(datacenter_path(), founding), (member_path(&me), admission)];
-        let (_, outputs) = replica.write_all(edits, actor.clone(), rand::random(), now)?;
+        let mut edits = vec![(datacenter_path(), founding), (member_path(&me), admission)];
+        edits.extend(initial);
+        let (_, outputs) = replica.write_all(edits, actor.clone(), incarnation(), now)?;
         self.enter(replica, &outputs).await?;
         let message = format!("{} founded {name} on {own}", actor.who);
         self.tell("created", message);

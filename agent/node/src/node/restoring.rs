@@ -117,7 +117,7 @@ impl Node {
                 let founding = Roster::founding(&name, now.wall_ms);
                 let Anew { edits, left_out } = backup.anew(me, own.as_str(), &touch);
                 let first = [(datacenter_path(), founding), (member_path(&me), admission)];
-                let incarnation = rand::random();
+                let incarnation = crate::replica::incarnation();
                 let mut outputs = Outputs::default();
                 let mut write = |edits: &[(DocumentPath, Edit)]| {
                     let written =

@@ -18,5 +18,6 @@ pub(crate) mod memory;
 
 pub use error::WriteFailure;
 pub use handle::{Acknowledged, Closed, Edits, Progress, ReplicaHandle, Untransacted};
+pub(crate) use task::incarnation;
 pub use task::{Disk, Outlet, ReplicaTask};
 pub use views::{View, Views};

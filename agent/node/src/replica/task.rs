@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_crdt::desk::{Accepted, Bundle, Desk, GROUP_MAX, Next, Pacing, Speech};
-use peerage_crdt::{Actor, Agreed, Commit, Replica, SignedChange, WriteError};
+use peerage_crdt::{Actor, Agreed, Commit, Replica, SignedChange, WriteError, Writer};
 use peerage_host::clock::Clock;
 use peerage_types::id::NodeId;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -244,7 +244,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                             && desk.merge(changes, relay, now)
                     }
                 };
-                for error in desk.testify(rand::random, now) {
+                for error in desk.testify(incarnation, now) {
                     warn!(%error, "a member signed two changes as one, and that could not be written down");
                 }
                 desk.answer_after_commit(acknowledgement(reply, all));
@@ -302,7 +302,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         };
         self.pacing.write();
         let now = self.clock.now();
-        let accepted = self.desk.write(edits, actor, rand::random(), receipt, now)?;
+        let accepted = self.desk.write(edits, actor, incarnation(), receipt, now)?;
         let Accepted { written, asked } = accepted;
         let receipts = receipt.then(|| self.receipts.expect(asked));
         Ok(Some(Acknowledged { written, receipts }))
@@ -382,6 +382,11 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         self.progress.send_replace(progress(self.desk.replica()));
         Ok(())
     }
+}
+
+/// Draws the incarnation of a new writer.
+pub(crate) fn incarnation() -> u64 {
+    Writer::tagged_incarnation(rand::random())
 }
 
 fn acknowledgement<T: Send + 'static>(

@@ -10,6 +10,7 @@ use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::{Epochs, is_epoch};
 use peerage_crdt::{Path, Replica};
 use peerage_model::access::Access;
+use peerage_model::approval;
 use peerage_model::certs::Catalog;
 use peerage_model::guests::Marks;
 
@@ -31,6 +32,7 @@ impl View for Roster {
         path.is_reserved()
             && !Access::reads(path)
             && !is_epoch(path)
+            && !approval::is_record(path)
             && !Catalog::reads(path)
             && !Marks::reads(path)
     }

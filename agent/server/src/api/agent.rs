@@ -13,7 +13,7 @@ use peerage_services::certs::{Certs, WebCertificate};
 use peerage_services::guests::Guests;
 use tokio::sync::Semaphore;
 
-use super::{Answer, Form, Reply, Serve, admit_operation};
+use super::{Answer, Form, Reply, Serve, Sight, admit_operation};
 
 /// How many lists are gathered from all members at once: each takes a session of every member.
 const GATHERED_MAX: usize = 8;
@@ -99,6 +99,11 @@ impl Agent {
     {
         admit_operation(&self.sign_in.rights().policy(), caller, &request)?;
         self.serve(caller, request).await
+    }
+
+    /// Returns what a caller may see now.
+    pub(super) fn sight(&self, caller: &Caller) -> Sight {
+        Sight::new(self.sign_in.rights().policy_for(caller), Arc::new(caller.clone()))
     }
 
     /// Finds out who a caller is.

@@ -4,89 +4,67 @@ use std::collections::BTreeSet;
 
 use peerage_api::apply::{Applied, ApplyDocuments, PlannedChange};
 use peerage_api::settings::{Document, WrittenChange};
-use peerage_api::{ApiError, Operation as _, WaitOutcome};
-use peerage_cluster::roster::Roster;
-use peerage_cluster::secrets::is_epoch;
+use peerage_api::{ApiError, WaitOutcome};
 use peerage_crdt::{Edit, Path, Replica, SignedChange, Written};
-use peerage_model::access::{Caller, Policy, Resource};
+use peerage_model::access::Caller;
 use peerage_node::node::Node;
 use peerage_node::replica::{Edits, Views, WriteFailure};
 
 use super::failure::{bad_name, member, not_written};
-use super::fitting::{self, Manner};
-use super::{Agent, Answer, Serve, admit, secrets, settings};
+use super::write_options::WriteOptions;
+use super::{Agent, Answer, Serve, Sight, commit, fitting, settings};
 
 impl Serve<ApplyDocuments> for Agent {
     async fn serve(&self, caller: &Caller, request: ApplyDocuments) -> Answer<Applied> {
-        apply(&self.node, self.sign_in.rights().policy(), caller, request).await
+        apply(&self.node, &self.sight(caller), request).await
     }
 }
 
-async fn apply(
-    node: &Node,
-    policy: Policy,
-    caller: &Caller,
-    request: ApplyDocuments,
-) -> Answer<Applied> {
+async fn apply(node: &Node, sight: &Sight, request: ApplyDocuments) -> Answer<Applied> {
     let ApplyDocuments { documents, prune, dry_run, wait, timeout } = request;
     let wanted = documents.into_iter().map(wanted).collect::<Answer<Edits>>()?;
     // An empty path would mean all documents.
     let prune = prune.map(|path| Path::setting(path.trim_end_matches('/'))).transpose();
     let prune = prune.map_err(|e| bad_name(&e))?;
-    let by = caller.clone();
-    let mut changes = Vec::new();
-    let (done, wait) = match dry_run {
-        false => {
-            let decide = move |replica: &Replica, views: &Views| {
-                let policy = settings::by_now(policy, views);
-                let edits = with_pruned(wanted, prune, replica, &policy, &by)?;
-                let sees = |path: &Path| settings::may_read(&policy, &by, path);
-                let knows = |path: &Path| secrets::may_see(&policy, &by, path);
-                fitting::fitted(
-                    replica,
-                    edits,
-                    Manner { sees: &sees, knows: &knows, ..Manner::plain(&views.roster) },
-                )
-            };
-            let (written, wait) = settings::transact(node, caller, wait, timeout, decide).await?;
-            let done = written.into_iter().map(|Written { path, change, .. }| Done {
-                path,
-                changed: change.is_some(),
-                removed: change.is_some_and(|change| change.remove),
-            });
-            (done.collect(), wait)
-        }
-        true => {
-            let membership = member(node)?;
-            let (actor, now) = (caller.actor(), node.now());
-            let look = membership.replica.read(move |replica| {
-                let edits = with_pruned(wanted, prune, replica, &policy, &by)?;
-                let sees = |path: &Path| settings::may_read(&policy, &by, path);
-                let knows = |path: &Path| secrets::may_see(&policy, &by, path);
-                let manner = Manner { sees: &sees, knows: &knows, ..Manner::plain(&policy.roster) };
-                let mut edits = fitting::fitted(replica, edits, manner)?;
-                edits.retain(|(path, _)| !is_epoch(path));
-                let would = |(path, edit): &(Path, Edit)| Done {
-                    path: path.clone(),
-                    changed: false,
-                    removed: edit.remove,
-                };
-                let mut done: Vec<Done> = edits.iter().map(would).collect();
-                let would = replica.would_write(edits, &actor, now);
-                let would = would.map_err(|rule| not_written(WriteFailure::Rule(rule)))?;
-                done.iter_mut()
-                    .zip(&would)
-                    .for_each(|(done, would)| done.changed = would.is_some());
-                let planned = |change: &SignedChange| planned(replica, change, &policy.roster);
-                let changes: Vec<_> = would.iter().flatten().map(planned).collect();
-                Ok::<_, ApiError>((done, changes))
-            });
-            let (done, planned) = look.await.map_err(not_written)??;
-            changes = planned;
-            (done, settings::here_alone(&membership.roster(), wait))
-        }
+    let edits = move |replica: &Replica, sight: &Sight| {
+        let edits = with_pruned(wanted, prune, replica, sight)?;
+        fitting::fitted(replica, edits, WriteOptions::new(sight))
     };
-    Ok(Applied { changes, ..applied(done, dry_run, wait) })
+    if !dry_run {
+        let decide = move |replica: &Replica, _: &Views, sight: &Sight| edits(replica, sight);
+        let committed = commit::transact(node, sight, wait, timeout, decide).await?;
+        let done = committed.written.into_iter().map(|Written { path, change, .. }| Done {
+            path,
+            changed: change.is_some(),
+            removed: change.is_some_and(|change| change.remove),
+        });
+        return Ok(applied(done.collect(), dry_run, committed.wait, sight));
+    }
+    let (membership, now, viewer) = (member(node)?, node.now(), sight.clone());
+    let look = membership.replica.read(move |replica| {
+        let mut edits = edits(replica, &viewer)?;
+        edits.retain(|(path, _)| !path.is_reserved());
+        let would = |(path, edit): &(Path, Edit)| Done {
+            path: path.clone(),
+            changed: false,
+            removed: edit.remove,
+        };
+        let mut done: Vec<Done> = edits.iter().map(would).collect();
+        let would = replica.would_write(edits, &viewer.caller.actor(), now);
+        let would = would.map_err(|rule| viewer.write_error(WriteFailure::Rule(rule)))?;
+        done.iter_mut().zip(&would).for_each(|(done, would)| done.changed = would.is_some());
+        let planned = |change: &SignedChange| planned(replica, change, &viewer);
+        let changes: Vec<_> = would.iter().flatten().map(planned).collect();
+        Ok::<_, ApiError>((done, changes))
+    });
+    let (done, changes) = look.await.map_err(not_written)??;
+    let wait = commit::here_alone(&membership.roster(), wait);
+    Ok(Applied { changes, ..applied(done, dry_run, wait, sight) })
+}
+
+/// Returns the path of a changed document for the answer. The caller did not name pruned ones.
+fn shown_path(path: &Path, is_pruned: bool, sight: &Sight) -> String {
+    if is_pruned { sight.name(path.as_str()) } else { path.as_str() }.to_owned()
 }
 
 /// What became of a document.
@@ -97,14 +75,14 @@ struct Done {
     removed: bool,
 }
 
-fn applied(done: Vec<Done>, dry_run: bool, wait: WaitOutcome) -> Applied {
+fn applied(done: Vec<Done>, dry_run: bool, wait: WaitOutcome, sight: &Sight) -> Applied {
     let changes = || done.iter().filter(|done| done.changed);
     let removed = changes().filter(|done| done.removed).count();
     Applied {
         changed: changes().count() - removed,
         unchanged: done.len() - changes().count(),
         removed,
-        paths: changes().map(|done| done.path.to_string()).collect(),
+        paths: changes().map(|done| shown_path(&done.path, done.removed, sight)).collect(),
         changes: Vec::new(),
         dry_run,
         wait,
@@ -112,12 +90,14 @@ fn applied(done: Vec<Done>, dry_run: bool, wait: WaitOutcome) -> Applied {
 }
 
 /// What a change that is not written would do.
-fn planned(replica: &Replica, change: &SignedChange, roster: &Roster) -> PlannedChange {
+fn planned(replica: &Replica, change: &SignedChange, sight: &Sight) -> PlannedChange {
+    let roster = &sight.policy.roster;
     let WrittenChange { set, unset, removed } = settings::written_change(change, roster);
-    let now = replica.document(&change.path).map(settings::says).unwrap_or_default();
+    let now = replica.document(&change.path).filter(|_| sight.can_read(change.path.as_str()));
+    let now = now.map(settings::says).unwrap_or_default();
     let mut was = settings::fields_of(&now, roster);
     was.retain(|field, _| removed || set.contains_key(field) || unset.contains(field));
-    PlannedChange { path: change.path.to_string(), set, unset, removed, was }
+    PlannedChange { path: shown_path(&change.path, removed, sight), set, unset, removed, was }
 }
 
 /// The edit that makes a document say what is given.
@@ -134,8 +114,7 @@ fn with_pruned(
     mut edits: Edits,
     prune: Option<Path>,
     replica: &Replica,
-    policy: &Policy,
-    caller: &Caller,
+    sight: &Sight,
 ) -> Answer<Edits> {
     let Some(prune) = prune else { return Ok(edits) };
     let named: BTreeSet<&Path> = edits.iter().map(|(path, _)| path).collect();
@@ -143,10 +122,7 @@ fn with_pruned(
     let gone = there.filter(|path| path.is_at_or_below(&prune) && !named.contains(*path));
     let removal = |path: &Path| (path.clone(), Edit { remove: true, ..Edit::default() });
     let removals: Edits = gone.map(removal).collect();
-    for (path, _) in &removals {
-        let right = ApplyDocuments::VERB.on(Resource::Setting(path.as_str()));
-        admit(policy, caller, right)?;
-    }
+    removals.iter().try_for_each(|(path, _)| sight.admit_indirect_write(path))?;
     edits.extend(removals);
     Ok(edits)
 }

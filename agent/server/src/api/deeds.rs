@@ -1,19 +1,21 @@
 //! What one node did, by its signatures: told, and taken back.
 
-use peerage_api::deeds::{
-    Deed, DeedKind, DocumentBack, ListDeeds, LostField, RevertDeeds, TakenBack,
-};
-use peerage_api::{ApiError, Named, Operation as _};
+use peerage_api::Named;
+use peerage_api::deeds::{Deed, DeedKind, ListDeeds, RevertDeeds, TakenBack};
 use peerage_cluster::roster::{InviteRecord, Roster, invite_path, is_admission, strangers};
-use peerage_crdt::{Deeds, Field, Path, Replica, SignedChange};
+use peerage_crdt::{Deeds, Edit, Path, Replica, SignedChange, Undoing};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Access, Caller, Policy, Resource, Subject, Verb};
+use peerage_model::access::{Access, Caller, Resource, Subject, Verb};
+use peerage_model::approval;
 use peerage_node::replica::{Edits, Views};
 use peerage_types::id::{InviteId, NodeId};
 
+use super::commit::{here_alone, transact_all};
 use super::failure::{bad_name, member, not_written, unresolved};
-use super::settings::{here_alone, transact_all, written_change};
-use super::{Agent, Answer, Due, List, Serve, admit, agent::to_the_end, invites, secrets};
+use super::redaction::RevertReport;
+use super::settings::written_change;
+use super::write_options::WriteOptions;
+use super::{Agent, Answer, Due, List, Serve, Sight, admit, agent::to_the_end, invites, secrets};
 
 /// How many invitations one commit revokes at most.
 const INVITES_MAX: usize = 1024;
@@ -189,13 +191,13 @@ async fn take_back(agent: &Agent, caller: &Caller, request: RevertDeeds) -> Answ
     let roster = membership.roster();
     let member = roster.resolve(&node).map_err(|e| unresolved(&e))?;
     let (id, name) = (member.id, member.name.clone());
-    let policy = agent.sign_in.rights().policy();
+    let sight = agent.sight(caller);
     let now_ms = agent.now_ms();
     let (since_ms, below) = (since.ms(now_ms), below(path.as_ref())?);
-    let back = Back { id, since_ms, now_ms, below, policy, caller: caller.clone() };
-    let look = back.clone();
-    let look = membership.replica.read(move |replica| look.seen(replica)).await;
-    let (documents, lost, invites, members) = look.map_err(not_written)??;
+    let back = Back { id, since_ms, now_ms, below };
+    let (look, viewer) = (back.clone(), sight.clone());
+    let look = membership.replica.read(move |replica| look.seen(replica, &viewer)).await;
+    let (RevertReport { documents, lost }, invites, members) = look.map_err(not_written)??;
     let mut taken = TakenBack {
         node: Named { name, id: id.to_string() },
         documents,
@@ -211,28 +213,26 @@ async fn take_back(agent: &Agent, caller: &Caller, request: RevertDeeds) -> Answ
     }
     let decide = || {
         let back = back.clone();
-        move |replica: &Replica, views: &Views| back.edits(replica, views)
+        move |replica: &Replica, _: &Views, sight: &Sight| back.edits(replica, sight)
     };
     if let Some((commits, reached)) =
-        transact_all(&agent.node, caller, wait, timeout, decide).await?
+        transact_all(&agent.node, &sight, wait, timeout, decide).await?
     {
         (taken.commits, taken.wait) = (commits, reached);
     }
     Ok(taken)
 }
 
-/// What is to be taken back, for whom.
+/// What is to be taken back.
 #[derive(Clone)]
 struct Back {
     id: NodeId,
     since_ms: u64,
     now_ms: u64,
     below: Option<Path>,
-    policy: Policy,
-    caller: Caller,
 }
 
-type Seen = (Vec<DocumentBack>, Vec<LostField>, Vec<InviteId>, Vec<NodeId>);
+type Seen = (RevertReport, Vec<InviteId>, Vec<NodeId>);
 
 impl Back {
     fn deeds(&self, replica: &Replica) -> Deeds {
@@ -240,34 +240,30 @@ impl Back {
     }
 
     /// What would be done, and what cannot be.
-    fn seen(&self, replica: &Replica) -> Answer<Seen> {
+    fn seen(&self, replica: &Replica, sight: &Sight) -> Answer<Seen> {
         let deeds = self.deeds(replica);
-        let (mut documents, mut lost) = (Vec::new(), Vec::new());
-        for (path, undoing) in deeds.undoing(replica, self.below.as_ref()) {
-            self.check(path)?;
-            let gone =
-                |field: &Field| LostField { path: path.to_string(), field: field.to_string() };
-            lost.extend(undoing.lost.iter().map(gone));
-            let set: Vec<_> = undoing.set.keys().map(Field::to_string).collect();
-            let unset: Vec<_> = undoing.unset.iter().map(Field::to_string).collect();
-            if !set.is_empty() || !unset.is_empty() {
-                documents.push(DocumentBack { path: path.to_string(), set, unset });
-            }
+        let (mut report, mut edits) = (RevertReport::default(), Edits::new());
+        for (path, Undoing { set, unset, lost }) in deeds.undoing(replica, self.below.as_ref()) {
+            sight.admit_indirect_write(path)?;
+            report.add(path, set.keys(), unset.iter(), lost.iter(), sight);
+            edits.push((path.clone(), Edit { set, unset, ..Edit::default() }));
         }
-        let roster = &self.policy.roster;
+        secrets::check_revert(replica, edits, self.options(sight))?;
+        let roster = &sight.policy.roster;
         let admitted = deeds.changes(replica).filter(|change| is_admission(change));
         let admitted = admitted.filter_map(|change| record::<NodeId>(change, "@member/"));
         let mut members: Vec<_> =
             admitted.filter(|id| *id != self.id && roster.is_current(id)).collect();
         members.sort_unstable();
         members.dedup();
-        Ok((documents, lost, self.open_invites(&deeds, replica, roster), members))
+        Ok((report, self.open_invites(&deeds, replica, sight), members))
     }
 
     /// The invitations that the node made and that still let somebody in.
-    fn open_invites(&self, deeds: &Deeds, replica: &Replica, roster: &Roster) -> Vec<InviteId> {
+    fn open_invites(&self, deeds: &Deeds, replica: &Replica, sight: &Sight) -> Vec<InviteId> {
+        let roster = &sight.policy.roster;
         if self.below.is_some()
-            || admit(&self.policy, &self.caller, Verb::INVITE.on(Resource::Root)).is_err()
+            || admit(&sight.policy, &sight.caller, Verb::INVITE.on(Resource::Root)).is_err()
         {
             return Vec::new();
         }
@@ -281,21 +277,19 @@ impl Back {
     }
 
     /// The next commit.
-    fn edits(&self, replica: &Replica, views: &Views) -> Answer<Edits> {
+    fn edits(&self, replica: &Replica, sight: &Sight) -> Answer<Edits> {
         let deeds = self.deeds(replica);
         let revoking = |id| (invite_path(&id), Roster::revoking());
-        let invites = self.open_invites(&deeds, replica, &views.roster);
+        let invites = self.open_invites(&deeds, replica, sight);
         let mut edits: Edits = invites.into_iter().map(revoking).collect();
-        let settings = deeds.edits(replica, self.below.as_ref(), edits.len());
-        for (path, _) in &settings {
-            self.check(path)?;
-        }
-        edits.extend(secrets::sealed(replica, &views.roster, settings, false, &|_| false)?);
+        let mut settings = deeds.edits(replica, self.below.as_ref(), edits.len());
+        approval::fit_commit(&mut settings, edits.len());
+        settings.iter().try_for_each(|(path, _)| sight.admit_indirect_write(path))?;
+        edits.extend(secrets::protect(replica, settings, self.options(sight))?);
         Ok(edits)
     }
 
-    /// Whether the caller may write this document.
-    fn check(&self, path: &Path) -> Result<(), ApiError> {
-        admit(&self.policy, &self.caller, RevertDeeds::VERB.on(Resource::Setting(path.as_str())))
+    fn options<'s>(&self, sight: &'s Sight) -> WriteOptions<'s> {
+        WriteOptions { reverted_node: Some(self.id), ..WriteOptions::new(sight) }
     }
 }

@@ -1,15 +1,17 @@
 //! What a document has brought about on each node.
 
-use peerage_api::effects::{Effect, ListEffects, TestTarget, Tested};
+use peerage_api::effects::{Effect, ListEffects, TestTarget, Tested, Use};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Document, Path, Replica};
 use peerage_model::access::Caller;
+use peerage_model::approval;
 use peerage_model::settings::TYPE;
 
 use super::failure::{bad_name, member, not_written};
+use super::redaction::HIDDEN;
 use super::settings::no_document;
-use super::{Agent, Answer, List, Serve};
+use super::{Agent, Answer, List, Serve, Sight};
 
 impl Serve<ListEffects> for Agent {
     async fn serve(&self, caller: &Caller, request: ListEffects) -> Answer<List<Effect>> {
@@ -39,7 +41,30 @@ impl Serve<ListEffects> for Agent {
             effects.extend(silent.collect::<Vec<_>>());
         }
         effects.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
-        Ok(List::made(effects))
+        let sight = self.sight(caller);
+        let redact = move |replica: &Replica| {
+            let uses = effects.iter_mut().flat_map(|effect| &mut effect.uses);
+            uses.for_each(|one| redact(one, replica, &sight));
+            effects
+        };
+        Ok(List::made(membership.replica.read(redact).await.map_err(not_written)?))
+    }
+}
+
+/// Hides a consumer whose document the caller may not read, and a reason that is about such a
+/// document. Those reasons begin with its path.
+fn redact(one: &mut Use, replica: &Replica, sight: &Sight) {
+    let is_hidden = |text: &str| {
+        let is_document = Path::setting(text).is_ok_and(|path| replica.document(&path).is_some());
+        is_document && !sight.can_read(text)
+    };
+    if is_hidden(&one.by) {
+        (one.by, one.at) = (HIDDEN.to_owned(), HIDDEN.to_owned());
+        one.why = one.why.take().map(|_| "a consumer that you may not read lacks it".to_owned());
+    } else if let Some((subject, rest)) = one.why.as_deref().and_then(|why| why.split_once(' '))
+        && is_hidden(subject.trim_end_matches(':'))
+    {
+        one.why = Some(format!("{HIDDEN} {rest}"));
     }
 }
 
@@ -73,10 +98,19 @@ impl Agent {
         let at = path.clone();
         let look = move |replica: &Replica| {
             let document = replica.document(&at);
-            (document.and_then(Document::stamp), document.is_some_and(Document::exists))
+            let stamp = document.and_then(Document::stamp);
+            (stamp, document.is_some_and(Document::exists), approval::check(replica, &at))
         };
-        let (stamp, exists) = member(&self.node)?.replica.read(look).await.map_err(not_written)?;
-        let uses = self.programs.uses(path, stamp, exists);
+        let (stamp, exists, approved) =
+            member(&self.node)?.replica.read(look).await.map_err(not_written)?;
+        let mut uses = self.programs.uses(path, stamp, exists);
+        // Consumers notice it only when they next need the secret.
+        uses.extend(approved.err().map(|error| Use {
+            by: "secrets".to_owned(),
+            at: "their destination".to_owned(),
+            stamp: None,
+            why: Some(error.to_string()),
+        }));
         Ok(Effect {
             name: self.node.name(),
             id: self.node.id().to_string(),

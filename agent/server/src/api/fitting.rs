@@ -13,7 +13,9 @@ use peerage_node::replica::Edits;
 use peerage_types::id::NodeId;
 use serde_json::Value;
 
-use super::{Answer, secrets};
+use super::redaction::hidden_refusal;
+use super::write_options::{Returns, WriteOptions};
+use super::{Answer, Sight, secrets};
 
 /// How many faults, or documents that refer to another, one message names.
 const NAMED_MAX: usize = 8;
@@ -21,58 +23,27 @@ const NAMED_MAX: usize = 8;
 /// What the documents of sections say after a write; nothing where it removes them.
 type After = BTreeMap<Path, BTreeMap<String, Value>>;
 
-/// Whether a document becomes again what it was. Then it may also be what no new write may make it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Returns {
-    /// It does not.
-    No,
-    /// One of its fields does, so a field may change that stays as it is otherwise.
-    OneField,
-    /// All of it does, and it may be older than its section.
-    Whole,
-}
-
-/// What a write may do, and what its caller may hear.
-#[derive(Clone, Copy)]
-pub(super) struct Manner<'a> {
-    pub(super) roster: &'a Roster,
-    /// Whether the document becomes again what it was.
-    pub(super) returns: Returns,
-    /// Whether the caller may read a document.
-    pub(super) sees: &'a dyn Fn(&Path) -> bool,
-    /// Whether all values are secrets.
-    pub(super) secret: bool,
-    /// Whether the caller may see the secrets of a document.
-    pub(super) knows: &'a dyn Fn(&Path) -> bool,
-}
-
-impl<'a> Manner<'a> {
-    /// That of a write whose caller hears of no document but the one that it writes.
-    pub(super) fn plain(roster: &'a Roster) -> Self {
-        Self { roster, returns: Returns::No, sees: &|_| false, secret: false, knows: &|_| false }
-    }
-}
-
-/// The edits as they are to be written: with ids in place of the names of nodes, and with sealed secrets. An
-/// epoch for these may stand at the end.
+/// The edits as they are to be written: with ids in place of the names of nodes, and with sealed secrets. Their
+/// approval records and a new epoch stand at the end. Edits of reserved paths pass unchanged.
 ///
 /// # Errors
 /// What does not fit, or what the write would leave without what it refers to.
-pub(super) fn fitted(replica: &Replica, edits: Edits, manner: Manner) -> Answer<Edits> {
+pub(super) fn fitted(replica: &Replica, edits: Edits, options: WriteOptions) -> Answer<Edits> {
+    let sight = options.sight;
     let edits: Edits = edits
         .into_iter()
-        .map(|(path, edit)| (path.clone(), as_meant(&path, edit, manner.roster)))
+        .map(|(path, edit)| (path.clone(), as_meant(&path, edit, &sight.policy.roster)))
         .collect();
     let of_sections = || edits.iter().filter(|(path, _)| Section::of(path.as_str()).is_some());
     let after: After = of_sections()
         .map(|(path, edit)| (path.clone(), after(replica.document(path), edit)))
         .collect();
     let referring = LazyCell::new(|| referring(replica, &after));
-    for (path, edit) in of_sections() {
+    for (path, _) in of_sections() {
         let before = replica.document(path).map(fields_of).unwrap_or_default();
         let now = refs(&after[path]);
         let mut wrong = settings::hardened(path.as_str(), &before, &now);
-        match manner.returns {
+        match options.returns {
             Returns::No => {}
             Returns::OneField => wrong.retain(|fault| !matches!(fault.wrong, Wrong::Fixed { .. })),
             Returns::Whole => wrong.clear(),
@@ -80,39 +51,21 @@ pub(super) fn fitted(replica: &Replica, edits: Edits, manner: Manner) -> Answer<
         wrong.extend(nowhere(path, &before, &now, replica, &after));
         wrong.extend(strangers(path, &before, &now));
         if !wrong.is_empty() {
-            return Err(unfit(path, &wrong));
-        }
-        let mut given = settings::secrets_given(path.as_str(), &before, &now);
-        if let Some(lasting) = replica.document(path).and_then(Document::after_trials) {
-            // What a trial hides comes back, and meets what is written now.
-            let before: settings::Fields =
-                lasting.iter().map(|(name, value)| (name.as_str(), value)).collect();
-            let mut then = before.clone();
-            then.retain(|name, _| {
-                !edit.remove && edit.unset.iter().all(|field| field.as_str() != *name)
-            });
-            then.extend(edit.set.iter().map(|(name, value)| (name.as_str(), value)));
-            given.extend(settings::secrets_given(path.as_str(), &before, &then));
-        }
-        let is_hidden = |one: &String| one.parse().is_ok_and(|path| !(manner.knows)(&path));
-        if let Some(hidden) = given.iter().find(|one| is_hidden(one)) {
-            let message = format!(
-                "this write to {path} would bring the secrets of {hidden} to another place"
-            );
-            return Err(ApiError::new(ErrorCode::Forbidden, message)
-                .hint("this takes the right secrets.audit for that document"));
+            // Faults of a revert are about stored values, which the caller has not given.
+            let is_hidden = options.returns == Returns::Whole && !sight.can_read(path.as_str());
+            return Err(if is_hidden { hidden_refusal() } else { unfit(path, &wrong) });
         }
         if now.is_empty()
             && !before.is_empty()
             && let Some(left) = referring.get(path.as_str())
         {
-            return Err(referred_to(path, left, manner.sees));
+            return Err(referred_to(path, left, sight));
         }
     }
-    if manner.returns != Returns::Whole {
-        check_by_own_schemas(replica, &edits, manner.secret)?;
+    if options.returns != Returns::Whole {
+        check_by_own_schemas(replica, &edits, options.all_secret)?;
     }
-    secrets::sealed(replica, manner.roster, edits, manner.secret, manner.knows)
+    secrets::protect(replica, edits, options)
 }
 
 /// The documents that refer to this one, those that refer to them, and so on.
@@ -199,7 +152,8 @@ pub(super) fn dangling(replica: &Replica, path: &Path, document: &Document) -> V
 /// Holds a write against the schemas of users' own, also those that it writes itself. What was wrong before
 /// may stay so.
 fn check_by_own_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> Answer<()> {
-    let own = || edits.iter().filter(|(path, _)| settings::may_hold_schema(path.as_str()));
+    let is_own = |path: &Path| !path.is_reserved() && settings::may_hold_schema(path.as_str());
+    let own = || edits.iter().filter(|(path, _)| is_own(path));
     let Ok(field) = Field::named(settings::SCHEMA) else { return Ok(()) };
     let touches =
         |edit: &Edit| edit.remove || edit.set.contains_key(&field) || edit.unset.contains(&field);
@@ -322,8 +276,8 @@ pub(super) fn unfit(path: &Path, wrong: &[Fault]) -> ApiError {
     ApiError::new(ErrorCode::BadRequest, format!("{path}: {told}{more}")).hint(hint)
 }
 
-fn referred_to(path: &Path, referring: &BTreeSet<Path>, sees: &dyn Fn(&Path) -> bool) -> ApiError {
-    let seen = referring.iter().filter(|path| sees(path)).take(NAMED_MAX);
+fn referred_to(path: &Path, referring: &BTreeSet<Path>, sight: &Sight) -> ApiError {
+    let seen = referring.iter().filter(|path| sight.can_read(path.as_str())).take(NAMED_MAX);
     let mut named: Vec<String> = seen.map(Path::to_string).collect();
     match referring.len() - named.len() {
         0 => {}
@@ -331,7 +285,7 @@ fn referred_to(path: &Path, referring: &BTreeSet<Path>, sees: &dyn Fn(&Path) -> 
         more => named.push(format!("{more} other documents")),
     }
     let verb = if referring.len() == 1 { "refers" } else { "refer" };
-    let message = format!("{} {verb} to {path}", named.join(", "));
+    let message = format!("{} {verb} to {}", named.join(", "), sight.name(path.as_str()));
     ApiError::new(ErrorCode::NeedsForce, message).hint(
         "change them first, or remove them together with it: `peerage settings unset --force`",
     )

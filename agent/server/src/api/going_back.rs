@@ -2,25 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_api::deeds::{DocumentBack, LostField};
 use peerage_api::going_back::{RevertSettings, Verified, VerifyHistory, WentBack, WrongChange};
-use peerage_api::{ApiError, ErrorCode, Operation as _};
+use peerage_api::{ApiError, ErrorCode};
 use peerage_cluster::roster::{Roster, strangers};
 use peerage_crdt::{
     Checked, DOCUMENT_BYTES_MAX, Document, Edit, FIELDS_MAX, Field, Path, Replica, SignedChange,
     Trials, for_one_commit,
 };
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Caller, Policy, Resource};
+use peerage_model::access::Caller;
+use peerage_model::approval;
 use peerage_node::replica::{Edits, Views};
 use peerage_types::id::NodeId;
 
 use super::agent::to_the_end;
+use super::commit::{here_alone, transact_all};
 use super::deeds::below;
 use super::failure::{member, not_written};
-use super::fitting::{self, Manner, Returns};
-use super::settings::{here_alone, transact_all};
-use super::{Agent, Answer, Serve, admit, secrets};
+use super::redaction::RevertReport;
+use super::write_options::{Returns, WriteOptions};
+use super::{Agent, Answer, Serve, Sight, fitting, secrets};
 
 /// How many changes are named that do not prove what they say.
 const WRONG_MAX: usize = 100;
@@ -37,64 +38,52 @@ async fn go_back(agent: &Agent, caller: &Caller, request: RevertSettings) -> Ans
     let membership = member(&agent.node)?;
     let now_ms = agent.now_ms();
     let back = Back { at_ms: at.ms(now_ms), now_ms, below: below(path.as_ref())? };
-    let (policy, by, look) = (agent.sign_in.rights().policy(), caller.clone(), back.clone());
+    let (sight, look) = (agent.sight(caller), back.clone());
+    let viewer = sight.clone();
     let look = membership.replica.read(move |replica| {
         look.check(replica)?;
-        let (mut documents, mut lost) = (Vec::new(), Vec::new());
+        let (mut report, mut edits) = (RevertReport::default(), Edits::new());
         for (path, document) in look.documents(replica) {
             let (edit, unknown) = look.edit(document);
-            if edit.is_some() || !unknown.is_empty() {
-                may_write(&policy, &by, path)?;
+            if edit.is_none() && unknown.is_empty() {
+                continue;
             }
-            let named =
-                |field: &Field| LostField { path: path.to_string(), field: field.to_string() };
-            lost.extend(unknown.into_iter().map(named));
-            let Some(edit) = edit else { continue };
-            let gone = document.fields().map(|(field, ..)| field).filter(|_| edit.remove);
-            documents.push(DocumentBack {
-                path: path.to_string(),
-                set: edit.set.keys().map(Field::to_string).collect(),
-                unset: gone.chain(&edit.unset).map(Field::to_string).collect(),
-            });
+            viewer.admit_indirect_write(path)?;
+            let removes = edit.as_ref().is_some_and(|edit| edit.remove);
+            let gone = document.fields().map(|(field, ..)| field).filter(|_| removes);
+            let set = edit.iter().flat_map(|edit| edit.set.keys());
+            let unset = gone.chain(edit.iter().flat_map(|edit| &edit.unset));
+            report.add(path, set, unset, unknown.into_iter(), &viewer);
+            edits.extend(edit.map(|edit| (path.clone(), edit)));
         }
-        Ok::<_, ApiError>((documents, lost))
+        secrets::check_revert(replica, edits, WriteOptions::new(&viewer))?;
+        Ok::<_, ApiError>(report)
     });
-    let (documents, lost) = look.await.map_err(not_written)??;
+    let RevertReport { documents, lost } = look.await.map_err(not_written)??;
     let wait_here = here_alone(&membership.roster(), wait);
     let mut went = WentBack { documents, lost, commits: 0, dry_run, wait: wait_here };
     if dry_run {
         return Ok(went);
     }
     let decide = || {
-        let (back, by, policy) = (back.clone(), caller.clone(), agent.sign_in.rights().policy());
-        move |replica: &Replica, views: &Views| {
+        let back = back.clone();
+        move |replica: &Replica, _: &Views, sight: &Sight| {
             let edits = back.edits(replica);
-            edits.iter().try_for_each(|(path, _)| may_write(&policy, &by, path))?;
+            edits.iter().try_for_each(|(path, _)| sight.admit_indirect_write(path))?;
+            let options = WriteOptions { returns: Returns::Whole, ..WriteOptions::new(sight) };
             match back.below {
                 // What lies elsewhere may refer to it.
-                Some(_) => {
-                    let knows = |path: &Path| secrets::may_see(&policy, &by, path);
-                    let manner = Manner {
-                        returns: Returns::Whole,
-                        knows: &knows,
-                        ..Manner::plain(&views.roster)
-                    };
-                    fitting::fitted(replica, edits, manner)
-                }
-                None => secrets::sealed(replica, &views.roster, edits, false, &|_| false),
+                Some(_) => fitting::fitted(replica, edits, options),
+                None => secrets::protect(replica, edits, options),
             }
         }
     };
     if let Some((commits, reached)) =
-        transact_all(&agent.node, caller, wait, timeout, decide).await?
+        transact_all(&agent.node, &sight, wait, timeout, decide).await?
     {
         (went.commits, went.wait) = (commits, reached);
     }
     Ok(went)
-}
-
-fn may_write(policy: &Policy, caller: &Caller, path: &Path) -> Result<(), ApiError> {
-    admit(policy, caller, RevertSettings::VERB.on(Resource::Setting(path.as_str())))
 }
 
 /// Where the settings go back to.
@@ -156,12 +145,14 @@ impl Back {
         let edits = self.documents(replica);
         let edits =
             edits.filter_map(|(path, document)| Some((path.clone(), self.edit(document).0?)));
-        for_one_commit(edits, 0)
+        let mut edits = for_one_commit(edits, 0);
+        approval::fit_commit(&mut edits, 0);
+        edits
     }
 }
 
 impl Serve<VerifyHistory> for Agent {
-    async fn serve(&self, _: &Caller, _: VerifyHistory) -> Answer<Verified> {
+    async fn serve(&self, caller: &Caller, _: VerifyHistory) -> Answer<Verified> {
         let membership = member(&self.node)?;
         let roster = membership.roster();
         let look = |replica: &Replica| (replica.changes().cloned().collect(), strangers(replica));
@@ -169,7 +160,13 @@ impl Serve<VerifyHistory> for Agent {
         // So many signatures take a while, and others go on meanwhile.
         let verified =
             tokio::task::spawn_blocking(move || verified(changes, &roster, &strangers)).await;
-        verified.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))
+        let mut verified =
+            verified.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
+        let sight = self.sight(caller);
+        for wrong in &mut verified.wrong {
+            wrong.path = sight.name(&wrong.path).to_owned();
+        }
+        Ok(verified)
     }
 }
 

@@ -24,11 +24,12 @@ use peerage_types::address::Address;
 use peerage_types::id::NodeId;
 use peerage_types::notice::{NoticeKind, Told};
 
+use super::redaction::NoticeFilter;
 use super::{Agent, Answer, List, Serve, admit_operation, reach};
 
 impl Serve<ListMembers> for Agent {
-    async fn serve(&self, _: &Caller, _: ListMembers) -> Answer<List<Member>> {
-        Ok(List::made(members(&self.node)))
+    async fn serve(&self, caller: &Caller, _: ListMembers) -> Answer<List<Member>> {
+        Ok(List::made(filtered_members(&self.node, self.sight(caller).notice_filter())))
     }
 }
 
@@ -41,12 +42,18 @@ impl Agent {
         let policy = self.sign_in.rights().policy();
         admit_operation(&policy, caller, &ListMembers {})?;
         let sight = super::Sight::new(policy, caller.clone());
-        Ok(members(&self.node).into_iter().filter(|member| sight.shows(member)).collect())
+        let members = filtered_members(&self.node, sight.notice_filter());
+        Ok(members.into_iter().filter(|member| sight.shows(member)).collect())
     }
 }
 
+/// Returns all members, with notices that name no document.
 pub(super) fn members(node: &Node) -> Vec<Member> {
-    let Some(view) = View::now(node) else { return Vec::new() };
+    filtered_members(node, NoticeFilter::default())
+}
+
+fn filtered_members(node: &Node, filter: NoticeFilter) -> Vec<Member> {
+    let Some(view) = View::now(node, filter) else { return Vec::new() };
     let mut members: Vec<Member> = view.roster.all().map(|member| view.member(member)).collect();
     // Members that belong stand first; both groups are sorted by name.
     members.sort_by(|a, b| {
@@ -96,11 +103,12 @@ struct View<'a> {
     objections: Objections,
     sight: Sight,
     marks: Arc<Marks>,
+    filter: NoticeFilter,
 }
 
 impl<'a> View<'a> {
     /// The view as of now; none where this node is in no Data Center.
-    fn now(node: &'a Node) -> Option<Self> {
+    fn now(node: &'a Node, filter: NoticeFilter) -> Option<Self> {
         let membership = node.membership()?;
         Some(Self {
             node,
@@ -112,6 +120,7 @@ impl<'a> View<'a> {
             objections: membership.objections.clone(),
             sight: membership.horizon.sight(),
             marks: membership.marks(),
+            filter,
         })
     }
 
@@ -191,7 +200,7 @@ impl<'a> View<'a> {
                 board
                     .standing()
                     .filter(|(kind, _)| !IN_ROSTER.contains(kind))
-                    .map(|(_, notice)| notice.message.clone())
+                    .map(|(kind, notice)| self.filter.message(kind.word(), &notice.message))
                     .chain(
                         asked_out(member, &self.roster)
                             .map(|(what, to_do)| format!("{what}; {to_do}")),
@@ -199,7 +208,7 @@ impl<'a> View<'a> {
                     .chain(self.name_clash(member))
                     .chain(held_back(member, &self.roster)),
             ),
-            notices: board.told(),
+            notices: self.filter.apply(&board.told()),
             clock_ahead_ms: self.own.clock_ahead_ms,
             boot: Some(self.node.boot()),
             uptime_s: Some(self.node.now().mono.as_secs()),
@@ -229,7 +238,7 @@ impl<'a> View<'a> {
         let path = peer.as_ref().map(|peer| peer.path);
         let clock_ahead_ms = vitals.filter(|_| alive).and_then(|v| v.clock_ahead_ms);
         // What a node said of itself before it was gone tells nothing of it now.
-        let told = vitals.filter(|_| alive).map_or(&[][..], |v| &v.notices);
+        let told = self.filter.apply(vitals.filter(|_| alive).map_or(&[], |v| &v.notices));
         let rtt = peer.as_ref().map(|peer| peer.rtt);
         Member {
             // The hello tells the version at once, the vitals later; what the vitals tell counts.
@@ -261,7 +270,7 @@ impl<'a> View<'a> {
                 .flatten()
                 .chain(told.iter().filter(|told| !is_seen_here(told)).map(as_it_says)),
             ),
-            notices: told.to_vec(),
+            notices: told,
             clock_ahead_ms,
             stalled_s: peer
                 .as_ref()
@@ -382,13 +391,13 @@ fn joined(messages: impl IntoIterator<Item = String>) -> Option<String> {
 }
 
 impl Serve<ListLag> for Agent {
-    async fn serve(&self, _: &Caller, _: ListLag) -> Answer<List<Lag>> {
-        Ok(List::made(lag(&self.node)))
+    async fn serve(&self, caller: &Caller, _: ListLag) -> Answer<List<Lag>> {
+        Ok(List::made(lag(&self.node, self.sight(caller).notice_filter())))
     }
 }
 
-pub(super) fn lag(node: &Node) -> Vec<Lag> {
-    let (Some(view), Some(membership)) = (View::now(node), node.membership()) else {
+pub(super) fn lag(node: &Node, filter: NoticeFilter) -> Vec<Lag> {
+    let (Some(view), Some(membership)) = (View::now(node, filter), node.membership()) else {
         return Vec::new();
     };
     let (held, lagging) = (membership.replica.progress().borrow().clone(), &membership.lagging);

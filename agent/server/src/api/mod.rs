@@ -9,9 +9,11 @@
 mod access;
 mod agent;
 mod applying;
+mod approvals;
 mod backup;
 mod calls;
 mod certs;
+mod commit;
 mod deeds;
 mod due;
 mod effects;
@@ -26,6 +28,7 @@ mod members;
 mod monitoring;
 mod news;
 mod reach;
+mod redaction;
 mod rights;
 mod room;
 mod roster;
@@ -36,6 +39,7 @@ mod settings;
 mod status;
 mod streams;
 mod trials;
+mod write_options;
 
 pub use agent::{Agent, WebStanding};
 pub use calls::{Calls, OtherNode, Target};

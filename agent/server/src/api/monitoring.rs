@@ -12,6 +12,7 @@ use peerage_services::guests::PowerCounts;
 use peerage_types::notice::NoticeKind;
 use tokio::time::timeout;
 
+use super::redaction::NoticeFilter;
 use super::{Agent, Answer, WebStanding, members, status};
 
 /// How long the settings may take to answer before the node counts as not ready.
@@ -102,7 +103,7 @@ impl Agent {
             certificates,
             guests: self.guests.inventory(),
             power: self.guests.power.counts(),
-            status: status::status(self).await?,
+            status: status::status(self, NoticeFilter::default()).await?,
             members,
             mesh: self.node.mesh().totals(),
             peers: self.node.mesh().peers().len(),

@@ -38,11 +38,11 @@ pub fn admit_operation<O: Operation>(
     request.parts().into_iter().try_for_each(|part| admit(policy, caller, O::VERB.on(part)))
 }
 
-/// Which items of a list or a stream a caller gets to see.
+/// A caller with its policy: which items and names it gets to see.
 #[derive(Debug, Clone)]
 pub struct Sight {
-    policy: Policy,
-    caller: Arc<Caller>,
+    pub(super) policy: Policy,
+    pub(super) caller: Arc<Caller>,
 }
 
 impl Sight {

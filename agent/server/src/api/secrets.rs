@@ -1,6 +1,6 @@
 //! Secrets in the settings: sealed as they are written, opened for those who may see them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::secrets::{ExposedSecret, ListExposed, OF_USERS};
 use peerage_api::settings::Fields;
@@ -8,15 +8,17 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::{self, Exposed, Sealer, Unopened};
 use peerage_crdt::{Document, Field, Path, Replica};
-use peerage_model::access::{Area, Caller, Policy, Resource, Subject, Verb};
+use peerage_model::access::{Area, Caller, Resource, Subject, Verb};
+use peerage_model::approval::{Author, DeniedError, Secret, record_edits};
 use peerage_model::settings::{self, Section};
 use peerage_node::feed::Happening;
 use peerage_node::replica::Edits;
 use peerage_types::sealing::is_sealed;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::failure::not_written;
-use super::{Agent, Answer, List, Serve, admit};
+use super::write_options::WriteOptions;
+use super::{Agent, Answer, List, Serve, Sight, admit};
 
 /// How many nodes are named that have a key.
 const HOLDERS_NAMED: usize = 3;
@@ -49,15 +51,10 @@ impl Agent {
         admit(&policy, caller, Verb::audit(Area::Secrets).on(Resource::Setting(path)))?;
         let message = format!("the secrets of {path} were shown to {}", caller.actor().who);
         let happening = Happening::here("secrets", &self.node.name(), message);
+        let happening = Happening { data: json!({ "path": path }), ..happening };
         self.node.happenings().tell(happening, self.node.now().wall_ms);
         Ok(())
     }
-}
-
-/// Whether a caller may see the secrets of a document.
-pub(super) fn may_see(policy: &Policy, caller: &Caller, path: &Path) -> bool {
-    let right = Verb::audit(Area::Secrets).on(Resource::Setting(path.as_str()));
-    admit(policy, caller, right).is_ok()
 }
 
 /// Puts the values in the place of the sealed ones. Answers with why others do not open.
@@ -95,17 +92,16 @@ fn is_secret(path: &Path, document: Option<&Document>, field: &Field, are_any: b
     }
 }
 
-/// The edits with their secrets sealed, and the epoch that this took, if it is new. What says the same as
-/// before stays as it is, where `knows` tells that the caller may see that: others could guess.
-pub(super) fn sealed(
-    replica: &Replica,
-    roster: &Roster,
-    mut edits: Edits,
-    are_secret: bool,
-    knows: &dyn Fn(&Path) -> bool,
-) -> Answer<Edits> {
+/// Encrypts the secrets of the edits, and adds their approval records and a new epoch if one is
+/// needed. Every write to the settings passes through here.
+///
+/// # Errors
+/// The caller would redirect a secret that it may not read, or gives one that does not decrypt.
+pub(super) fn protect(replica: &Replica, mut edits: Edits, options: WriteOptions) -> Answer<Edits> {
+    let WriteOptions { sight, all_secret: are_secret, reverted_node, .. } = options;
+    let (roster, mut supplied) = (&*sight.policy.roster, BTreeSet::new());
     let (mut sealer, are_any) = (Sealer::new(replica, roster), secrets::are_used(replica));
-    for (path, edit) in &mut edits {
+    for (path, edit) in edits.iter_mut().filter(|(path, _)| !path.is_reserved()) {
         let document = replica.document(path);
         let is_free = Section::of(path.as_str()).is_none();
         for (field, value) in &mut edit.set {
@@ -127,8 +123,11 @@ pub(super) fn sealed(
                 continue;
             }
             let stored = document.and_then(|document| document.value(field.as_str()));
+            supplied.insert((path.clone(), field.clone()));
+            // For other callers, keeping the ciphertext would confirm a guess.
             let is_same = |stored: &&Value| {
-                knows(path) && replica.open(path, field, stored).as_ref() == Ok(value)
+                sight.can_read_secrets(path.as_str())
+                    && replica.open(path, field, stored).as_ref() == Ok(value)
             };
             *value = match stored.filter(is_same) {
                 Some(stored) => stored.clone(),
@@ -136,8 +135,43 @@ pub(super) fn sealed(
             };
         }
     }
-    edits.extend(sealer.made());
+    let author = Author {
+        name: &sight.caller.actor().who,
+        can_read_secrets: &|path| sight.can_read_secrets(path),
+        supplied: &supplied,
+        reverted_node,
+    };
+    let records = record_edits(replica, &edits, author).map_err(|error| denied(&error, sight))?;
+    edits.extend(records.into_iter().chain(sealer.made()));
     Ok(edits)
+}
+
+/// Checks a whole bulk revert as [`protect`] will check each of its commits, so that a dry run
+/// reports the refusal and a real run stops before its first commit.
+pub(super) fn check_revert(
+    replica: &Replica,
+    mut edits: Edits,
+    options: WriteOptions,
+) -> Answer<()> {
+    let is_guarded = |path: &Path| Section::of(path.as_str()).and_then(Section::destination_fields);
+    edits.retain(|(path, _)| is_guarded(path).is_some());
+    protect(replica, edits, options).map(drop)
+}
+
+fn denied(error: &DeniedError, sight: &Sight) -> ApiError {
+    let DeniedError { path, secret, .. } = error;
+    if !sight.can_read(path.as_str()) {
+        let message = "this write would bring a stored secret to another place";
+        return ApiError::new(ErrorCode::Forbidden, message)
+            .hint("give the secret again with it, or ask for the right secrets.audit");
+    }
+    let right = format!("the right secrets.audit on /settings/{}", secret.source(path));
+    let hint = match secret {
+        Secret::Field(field) => format!("set {field} again in the same write, or ask for {right}"),
+        Secret::ImportedKey(_) => format!("import the certificate again, or ask for {right}"),
+        _ => format!("this takes {right}"),
+    };
+    ApiError::new(ErrorCode::Forbidden, error.to_string()).hint(hint)
 }
 
 fn unopened(why: &Unopened, field: &str, roster: &Roster) -> ApiError {

@@ -10,40 +10,26 @@ use peerage_api::settings::{
     StampedDocument, WriteOutcome, WrittenChange,
 };
 use peerage_api::trial::Tried;
-use peerage_api::{ApiError, ErrorCode, Operation as _, Span, Wait, WaitOutcome};
-use peerage_cluster::roster::{Member, Roster};
-use peerage_cluster::secrets::is_epoch;
+use peerage_api::{ApiError, ErrorCode, Span};
+use peerage_cluster::roster::Roster;
 use peerage_crdt::change::INLINE_BYTES_MAX;
-use peerage_crdt::{
-    self as replica, Dot, Field, Path, Replica, SignedChange, TRIAL_MAX, Trials, Written,
-};
+use peerage_crdt::{self as replica, Dot, Field, Path, Replica, SignedChange, TRIAL_MAX, Trials};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Caller, Policy, Resource};
+use peerage_model::access::Caller;
 use peerage_model::settings;
-use peerage_node::membership::{Members, stalled};
 use peerage_node::node::Node;
-use peerage_node::replica::{Acknowledged, Edits, Views};
+use peerage_node::replica::Views;
 use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
-use tokio::time::Instant;
 
-use super::failure::{bad_name, member, not_transacted, not_written};
-use super::fitting::{self, Manner, Returns};
-use super::members::lag;
-use super::{Agent, Answer, Due, List, Serve, admit, secrets};
-
-/// How long `--wait` waits if the caller does not say.
-const WAIT_DEFAULT: Duration = Duration::from_secs(10);
+use super::commit::{outcome_of_one, transact};
+use super::failure::{bad_name, member, not_written};
+use super::write_options::{Returns, WriteOptions};
+use super::{Agent, Answer, Due, List, Serve, Sight, fitting, secrets};
 
 /// About how many bytes it takes to say who wrote one field, and when.
 const META_BYTES: usize = 160;
-
-/// How many commits one call makes at most: a million documents.
-const COMMITS_MAX: usize = 64;
-
-/// How long `--wait` may wait.
-const WAIT_MAX: Duration = Duration::from_secs(3600);
 
 impl Serve<ListDocuments> for Agent {
     async fn serve(&self, _: &Caller, request: ListDocuments) -> Answer<List<Document>> {
@@ -84,16 +70,6 @@ pub(super) fn then(
         was_there.then_some(Document { path, fields, meta, faults, lost })
     };
     replica.kept_documents(prefix).filter_map(document).collect()
-}
-
-/// Whether a caller may read a document.
-pub(super) fn may_read(policy: &Policy, caller: &Caller, path: &Path) -> bool {
-    admit(policy, caller, GetDocument::VERB.on(Resource::Setting(path.as_str()))).is_ok()
-}
-
-/// The policy by what is decided at the moment of a write.
-pub(super) fn by_now(policy: Policy, views: &Views) -> Policy {
-    Policy { roster: views.roster.clone(), access: views.access.clone(), ..policy }
 }
 
 /// One look at the documents whose paths begin so.
@@ -217,16 +193,11 @@ fn as_of(
 
 impl Serve<SetFields> for Agent {
     async fn serve(&self, caller: &Caller, request: SetFields) -> Answer<WriteOutcome> {
-        set(&self.node, self.sign_in.rights().policy_for(caller), caller, request).await
+        set(&self.node, &self.sight(caller), request).await
     }
 }
 
-async fn set(
-    node: &Node,
-    policy: Policy,
-    caller: &Caller,
-    request: SetFields,
-) -> Answer<WriteOutcome> {
+async fn set(node: &Node, sight: &Sight, request: SetFields) -> Answer<WriteOutcome> {
     let SetFields { path, set, unset, if_match, wait, timeout, try_for, secret } = request;
     if set.is_empty() && unset.is_empty() {
         return Err(ApiError::new(ErrorCode::BadRequest, "no field to set or to unset was given"));
@@ -246,14 +217,11 @@ async fn set(
         edit.unset.insert(field);
     }
     let path = Path::setting(&path).map_err(|e| bad_name(&e))?;
-    let by = caller.clone();
-    let decide = move |replica: &Replica, views: &Views| {
-        let policy = by_now(policy, views);
-        let knows = |path: &Path| secrets::may_see(&policy, &by, path);
-        let manner = Manner { secret, knows: &knows, ..Manner::plain(&views.roster) };
-        fitting::fitted(replica, vec![(path, edit)], manner)
+    let decide = move |replica: &Replica, _: &Views, sight: &Sight| {
+        let options = WriteOptions { all_secret: secret, ..WriteOptions::new(sight) };
+        fitting::fitted(replica, vec![(path, edit)], options)
     };
-    outcome_of_one(transact(node, caller, wait, timeout, decide).await?)
+    outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
 }
 
 /// How long a trial lasts for which somebody asks.
@@ -300,87 +268,61 @@ pub(super) fn named(fields: Fields) -> Answer<BTreeMap<Field, Value>> {
 
 impl Serve<RemoveDocument> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveDocument) -> Answer<WriteOutcome> {
-        remove(&self.node, self.sign_in.rights().policy(), caller, request).await
+        remove(&self.node, &self.sight(caller), request).await
     }
 }
 
-async fn remove(
-    node: &Node,
-    policy: Policy,
-    caller: &Caller,
-    request: RemoveDocument,
-) -> Answer<WriteOutcome> {
+async fn remove(node: &Node, sight: &Sight, request: RemoveDocument) -> Answer<WriteOutcome> {
     let RemoveDocument { path, force, if_match, wait, timeout } = request;
     let path = Path::setting(&path).map_err(|e| bad_name(&e))?;
-    let (named, by) = (path.clone(), caller.clone());
-    let decide = move |replica: &Replica, views: &Views| {
+    let named = path.clone();
+    let decide = move |replica: &Replica, _: &Views, sight: &Sight| {
         let removal = replica::Edit { remove: true, ..replica::Edit::default() };
         let referring =
             if force { fitting::all_referring(replica, &path) } else { BTreeSet::new() };
-        let policy = by_now(policy, views);
-        for path in &referring {
-            let right = RemoveDocument::VERB.on(Resource::Setting(path.as_str()));
-            admit(&policy, &by, right)?;
-        }
+        referring.iter().try_for_each(|path| sight.admit_indirect_write(path))?;
         let also = referring.into_iter().map(|path| (path, removal.clone())).collect::<Vec<_>>();
         let first = (path, replica::Edit { if_tag: if_match, ..removal });
-        let sees = |path: &Path| may_read(&policy, &by, path);
-        let manner = Manner { sees: &sees, ..Manner::plain(&views.roster) };
-        fitting::fitted(replica, [vec![first], also].concat(), manner)
+        fitting::fitted(replica, [vec![first], also].concat(), WriteOptions::new(sight))
     };
-    let (written, wait) = transact(node, caller, wait, timeout, decide).await?;
-    let written = written.into_iter().filter(|written| written.path == named).collect();
-    outcome_of_one((written, wait))
+    let mut committed = transact(node, sight, wait, timeout, decide).await?;
+    committed.written.retain(|written| written.path == named);
+    outcome_of_one(committed)
 }
 
 impl Serve<Revert> for Agent {
     async fn serve(&self, caller: &Caller, request: Revert) -> Answer<WriteOutcome> {
-        revert(&self.node, self.sign_in.rights().policy(), caller, request).await
+        revert(&self.node, &self.sight(caller), request).await
     }
 }
 
-async fn revert(
-    node: &Node,
-    policy: Policy,
-    caller: &Caller,
-    request: Revert,
-) -> Answer<WriteOutcome> {
+async fn revert(node: &Node, sight: &Sight, request: Revert) -> Answer<WriteOutcome> {
     let Revert { path, stamp, if_match, wait, timeout } = request;
     let at = Path::setting(&path).map_err(|e| bad_name(&e))?;
-    let by = caller.clone();
-    let decide = move |replica: &Replica, views: &Views| {
-        let policy = by_now(policy, views);
-        let knows = |path: &Path| secrets::may_see(&policy, &by, path);
+    let decide = move |replica: &Replica, _: &Views, sight: &Sight| {
         let edit = reverting(replica.document(&at), &path, &stamp)?;
         let edits = vec![(at, replica::Edit { if_tag: if_match, ..edit })];
         fitting::fitted(
             replica,
             edits,
-            Manner { returns: Returns::Whole, knows: &knows, ..Manner::plain(&views.roster) },
+            WriteOptions { returns: Returns::Whole, ..WriteOptions::new(sight) },
         )
     };
-    outcome_of_one(transact(node, caller, wait, timeout, decide).await?)
+    outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
 }
 
 impl Serve<SettleConflict> for Agent {
     async fn serve(&self, caller: &Caller, request: SettleConflict) -> Answer<WriteOutcome> {
-        settle(&self.node, self.sign_in.rights().policy(), caller, request).await
+        settle(&self.node, &self.sight(caller), request).await
     }
 }
 
-async fn settle(
-    node: &Node,
-    policy: Policy,
-    caller: &Caller,
-    request: SettleConflict,
-) -> Answer<WriteOutcome> {
+async fn settle(node: &Node, sight: &Sight, request: SettleConflict) -> Answer<WriteOutcome> {
     let SettleConflict { path, field, take, value, wait, timeout } = request;
     let at = Path::setting(&path).map_err(|e| bad_name(&e))?;
     let field = Field::named(&field).map_err(|e| bad_name(&e))?;
-    let (me, by) = (node.id(), caller.clone());
-    let decide = move |replica: &Replica, views: &Views| {
-        let policy = by_now(policy, views);
-        let knows = |path: &Path| secrets::may_see(&policy, &by, path);
+    let me = node.id();
+    let decide = move |replica: &Replica, _: &Views, sight: &Sight| {
         let conflicts = replica.document(&at).map(replica::Document::conflicts).unwrap_or_default();
         let conflict = conflicts.into_iter().find(|conflict| conflict.field == field);
         let conflict = conflict.ok_or_else(|| {
@@ -400,11 +342,10 @@ async fn settle(
             Some(value) => drop(edit.set.insert(field, value)),
             None => drop(edit.unset.insert(field)),
         }
-        let manner =
-            Manner { returns: Returns::OneField, knows: &knows, ..Manner::plain(&views.roster) };
-        fitting::fitted(replica, vec![(at, edit)], manner)
+        let options = WriteOptions { returns: Returns::OneField, ..WriteOptions::new(sight) };
+        fitting::fitted(replica, vec![(at, edit)], options)
     };
-    outcome_of_one(transact(node, caller, wait, timeout, decide).await?)
+    outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
 }
 
 /// The value of the edit that is meant; none where that edit took the field away.
@@ -469,132 +410,6 @@ fn as_it_was(
         )));
     }
     Ok(then)
-}
-
-/// Writes the edits that `decide` returns as one commit, and waits for the other nodes as far as
-/// the caller asked.
-pub(super) async fn transact(
-    node: &Node,
-    caller: &Caller,
-    wait: Wait,
-    timeout: Option<Span>,
-    decide: impl FnOnce(&Replica, &Views) -> Answer<Edits> + Send + 'static,
-) -> Answer<(Vec<Written>, WaitOutcome)> {
-    let membership = member(node)?;
-    let of = u32::try_from(membership.roster().count()).unwrap_or(u32::MAX);
-    if wait.needed(of) > of.max(1) {
-        let message = format!("there are {of} nodes: a write cannot be on {wait} of them");
-        return Err(ApiError::new(ErrorCode::BadRequest, message));
-    }
-    let actor = caller.actor();
-    let deadline = timeout.map_or(WAIT_DEFAULT, Span::duration).min(WAIT_MAX);
-    let deadline = Instant::now() + deadline;
-    let asked = wait != Wait::Local;
-    let decide = move |replica: &Replica, views: &Views| Ok(((), decide(replica, views)?));
-    let transacted = membership.replica.transact(actor, asked, decide).await;
-    let ((), Acknowledged { mut written, receipts }) = transacted.map_err(not_transacted)?;
-    written.retain(|written| !is_epoch(&written.path));
-    let reached = match &receipts {
-        // A write that changes nothing is on all nodes already.
-        Some(receipts) if receipts.is_empty() => everywhere(&membership.roster(), wait),
-        Some(receipts) => reached(&membership.members, node, wait, deadline, receipts).await,
-        None => here_alone(&membership.roster(), wait),
-    };
-    Ok((written, reached))
-}
-
-/// Writes commit after commit, as long as `next` gives something to write. Answers with their number and
-/// with where the last one is; `None` where there was nothing to write.
-pub(super) async fn transact_all<D>(
-    node: &Node,
-    caller: &Caller,
-    wait: Wait,
-    timeout: Option<Span>,
-    next: impl Fn() -> D,
-) -> Answer<Option<(usize, WaitOutcome)>>
-where
-    D: FnOnce(&Replica, &Views) -> Answer<Edits> + Send + 'static,
-{
-    let mut done = None;
-    for commits in 1..=COMMITS_MAX {
-        let (written, reached) = transact(node, caller, wait, timeout, next()).await?;
-        if written.iter().all(|written| written.change.is_none()) {
-            break;
-        }
-        done = Some((commits, reached));
-    }
-    Ok(done)
-}
-
-pub(super) fn outcome_of_one(
-    (mut written, wait): (Vec<Written>, WaitOutcome),
-) -> Answer<WriteOutcome> {
-    let written = written.pop();
-    let written =
-        written.ok_or_else(|| ApiError::new(ErrorCode::Internal, "nothing was written"))?;
-    Ok(WriteOutcome {
-        path: written.path.to_string(),
-        stamp: written.stamp.map(|stamp| stamp.to_string()).unwrap_or_default(),
-        etag: written.tag,
-        changed: written.change.is_some(),
-        wait,
-    })
-}
-
-fn everywhere(roster: &Roster, wait: Wait) -> WaitOutcome {
-    let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
-    WaitOutcome {
-        wanted: wait,
-        reached: of,
-        of,
-        met: true,
-        missing: Vec::new(),
-        reasons: Vec::new(),
-    }
-}
-
-/// What is known of a write for which no receipts were asked.
-pub(super) fn here_alone(roster: &Roster, wait: Wait) -> WaitOutcome {
-    let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
-    let met = wait.needed(of) <= 1;
-    WaitOutcome { wanted: wait, reached: 1, of, met, missing: Vec::new(), reasons: Vec::new() }
-}
-
-/// Waits until a write is on as many nodes as asked for, or until the deadline.
-async fn reached(
-    members: &Members,
-    node: &Node,
-    wait: Wait,
-    deadline: Instant,
-    receipts: &peerage_node::replica::receipts::Expected,
-) -> WaitOutcome {
-    let (me, roster) = (members.me, members.roster());
-    let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
-    let count = |nodes: &BTreeSet<_>| {
-        let members = nodes.iter().filter(|id| roster.is_current(id) && **id != me);
-        1 + u32::try_from(members.count()).unwrap_or(u32::MAX - 1)
-    };
-    let needed = wait.needed(of);
-    let nodes = receipts.until(deadline, |nodes| count(nodes) >= needed).await;
-    let reached = count(&nodes);
-    let absent = roster.current().filter(|m| m.id != me && !nodes.contains(&m.id));
-    let absent: Vec<_> = absent.collect();
-    let lag = if reached < needed { lag(node) } else { Vec::new() };
-    let reason = |member: &&Member| {
-        if let Some(why) = node.mesh().peer(member.id).as_ref().and_then(stalled) {
-            return Some(format!("{} is {why}", member.name));
-        }
-        let why = lag.iter().find(|one| one.name == member.name)?.message.as_ref()?;
-        Some(format!("{} says: {why}", member.name))
-    };
-    WaitOutcome {
-        wanted: wait,
-        reached,
-        of,
-        met: reached >= needed,
-        reasons: absent.iter().filter_map(reason).collect(),
-        missing: absent.iter().map(|member| member.name.clone()).collect(),
-    }
 }
 
 impl Serve<GetHistory> for Agent {
@@ -774,7 +589,7 @@ pub(super) fn fields_of(look: &[Says], roster: &Roster) -> Fields {
 }
 
 /// Fields of a document in the terms of the api.
-fn for_readers<'f>(
+pub(super) fn for_readers<'f>(
     path: &Path,
     fields: impl IntoIterator<Item = (&'f Field, &'f Value)>,
     roster: &Roster,

@@ -1,16 +1,16 @@
 //! This node: how it is doing, and its ways into a Data Center and out of one.
 
 use peerage_api::node::{
-    CheckJoin, ClockStatus, Create, Created, Departure, GetStatus, IdentityReset, Join, JoinCheck,
-    JoinChecks, JoinStep, Joined, Leave, Meet, Met, Missed, Notice, ResetIdentity, SettingsSummary,
-    Status, Traffic, Web,
+    CheckJoin, ClockStatus, Create, CreateDataCenter, Created, Departure, GetStatus, IdentityReset,
+    Join, JoinCheck, JoinChecks, JoinStep, Joined, Leave, Meet, Met, Missed, Notice, ResetIdentity,
+    SettingsSummary, Status, Traffic, Web,
 };
 use peerage_api::{ApiError, ErrorCode, Named, node as api};
 use peerage_cluster::admission::check::Check;
 use peerage_cluster::invitation::JoinInformation;
 use peerage_crdt::Actor;
 use peerage_host::clock::rfc3339;
-use peerage_model::access::Caller;
+use peerage_model::access::{Caller, Touch, private_permissions};
 use peerage_node::admission::join::JoinError;
 use peerage_node::admission::steps::Step;
 use peerage_node::node::{self, Meeting, Node, NodeError};
@@ -22,16 +22,17 @@ use peerage_types::skew::{Estimate, Level};
 
 use super::agent::to_the_end;
 use super::failure::{member, not_turned, not_written};
-use super::{Agent, Answer, Serve, WebStanding, members, room};
+use super::redaction::NoticeFilter;
+use super::{Agent, Answer, Serve, Sight, WebStanding, members, room};
 
 impl Serve<GetStatus> for Agent {
-    async fn serve(&self, _: &Caller, _: GetStatus) -> Answer<Status> {
-        status(self).await
+    async fn serve(&self, caller: &Caller, _: GetStatus) -> Answer<Status> {
+        status(self, self.sight(caller).notice_filter()).await
     }
 }
 
 /// How a node is doing.
-pub(super) async fn status(agent: &Agent) -> Answer<Status> {
+pub(super) async fn status(agent: &Agent, filter: NoticeFilter) -> Answer<Status> {
     let counts = members::counts(&agent.node);
     let node = &agent.node;
     let membership = node.membership();
@@ -56,7 +57,8 @@ pub(super) async fn status(agent: &Agent) -> Answer<Status> {
     };
     let clock = membership.as_ref().map(|membership| *membership.time.borrow());
     node.look_at_name();
-    let notices: Vec<Notice> = node.notices().board().borrow().standing().map(standing).collect();
+    let to_api = |(kind, notice): (_, &_)| standing(kind, notice, filter);
+    let notices: Vec<Notice> = node.notices().board().borrow().standing().map(to_api).collect();
     let totals = node.mesh().totals();
     Ok(Status {
         datacenter: membership.map(|membership| Named {
@@ -115,25 +117,36 @@ async fn web(standing: &WebStanding) -> Web {
     }
 }
 
-fn standing((kind, notice): (NoticeKind, &notice::Notice)) -> Notice {
+fn standing(kind: NoticeKind, notice: &notice::Notice, filter: NoticeFilter) -> Notice {
+    let (message, hint) =
+        filter.replacement(kind.word()).unwrap_or((&notice.message, &notice.hint));
     Notice {
         kind: Some(kind.word().to_owned()),
-        message: notice.message.clone(),
-        hint: Some(notice.hint.clone()),
+        message: message.to_owned(),
+        hint: Some(hint.to_owned()),
         since: Some(rfc3339(notice.since_ms)),
         times: notice.times,
     }
 }
 
 impl Serve<Create> for Agent {
-    async fn serve(&self, caller: &Caller, request: Create) -> Answer<Created> {
+    async fn serve(&self, caller: &Caller, Create { name }: Create) -> Answer<Created> {
+        self.serve(caller, CreateDataCenter { name, private: false }).await
+    }
+}
+
+impl Serve<CreateDataCenter> for Agent {
+    async fn serve(&self, caller: &Caller, request: CreateDataCenter) -> Answer<Created> {
         let (node, actor) = (self.node.clone(), caller.actor());
         to_the_end(async move { create(&node, actor, request).await }).await
     }
 }
 
-async fn create(node: &Node, actor: Actor, request: Create) -> Answer<Created> {
-    let membership = node.create(&request.name, actor).await.map_err(not_turned)?;
+async fn create(node: &Node, actor: Actor, request: CreateDataCenter) -> Answer<Created> {
+    let touch = Touch { by: node.id(), actor: actor.clone(), at_ms: node.now().wall_ms };
+    let initial =
+        if request.private { private_permissions(&touch, rand::random) } else { Vec::new() };
+    let membership = node.create_with(&request.name, actor, initial).await.map_err(not_turned)?;
     Ok(Created {
         datacenter: Named {
             name: membership.roster().datacenter_name.clone(),
@@ -279,13 +292,18 @@ async fn reset_identity(node: &Node, request: ResetIdentity) -> Answer<IdentityR
 
 impl Serve<Leave> for Agent {
     async fn serve(&self, caller: &Caller, request: Leave) -> Answer<Departure> {
-        let (node, actor) = (self.node.clone(), caller.actor());
-        to_the_end(async move { leave(&node, actor, request).await }).await
+        let (node, sight) = (self.node.clone(), self.sight(caller));
+        to_the_end(async move { leave(&node, &sight, request).await }).await
     }
 }
 
-async fn leave(node: &Node, actor: Actor, request: Leave) -> Answer<Departure> {
-    let farewell = node.leave(actor, request.force).await.map_err(not_turned)?;
+async fn leave(node: &Node, sight: &Sight, request: Leave) -> Answer<Departure> {
+    let farewell = node.leave(sight.caller.actor(), request.force).await.map_err(|mut error| {
+        if let NodeError::Loss(loss) = &mut error {
+            loss.unseen.retain(|path| sight.can_read(path.as_str()));
+        }
+        not_turned(error)
+    })?;
     Ok(Departure {
         datacenter: Named { name: farewell.datacenter_name, id: farewell.datacenter.to_string() },
         told: farewell.told,

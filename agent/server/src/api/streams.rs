@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::failure::no_place;
+use super::redaction::NoticeFilter;
 use super::settings::{Says, bytes_of, fields_of, says, written_change};
 use super::trials::made_by_trial;
 use super::{Agent, Answer, Due, End, Items, Serve, Sight, Step, admit_operation};
@@ -29,11 +30,14 @@ const ITEMS_MAX: usize = 1;
 const PLACE_EVERY: Duration = Duration::from_secs(15);
 
 impl Serve<FollowEvents> for Agent {
-    async fn serve(&self, _: &Caller, request: FollowEvents) -> Answer<Items<Event>> {
+    async fn serve(&self, caller: &Caller, request: FollowEvents) -> Answer<Items<Event>> {
         let from = request.last_event_id.as_deref();
         let followed = self.node.happenings().follow(from, request.follow);
         let followed = followed.map_err(|e| no_place(&e))?;
-        let steps = told(followed, |numbered| ready(Some(Due::made(event(numbered)))));
+        let (agent, caller) = (self.clone(), caller.clone());
+        let steps = told(followed, move |numbered| {
+            ready(Some(Due::made(event(numbered, || agent.sight(&caller).notice_filter()))))
+        });
         Ok(Items { steps, end: end(request.lasts, request.limit) })
     }
 }
@@ -55,13 +59,21 @@ impl Agent {
         let sight = Sight::new(policy, caller.clone());
         let newest = self.node.happenings().newest().filter(|numbered| wanted(&numbered.thing));
         let newest = newest.map(|Numbered { id, at_ms, thing }| {
-            event(Numbered { id, at_ms, thing: Happening::clone(&thing) })
+            event(Numbered { id, at_ms, thing: Happening::clone(&thing) }, || sight.notice_filter())
         });
         Ok(newest.filter(|event| sight.shows(event)).take(most).collect())
     }
 }
 
-fn event(Numbered { id, at_ms, thing }: Numbered<Happening>) -> Event {
+fn event(
+    Numbered { id, at_ms, mut thing }: Numbered<Happening>,
+    filter: impl FnOnce() -> NoticeFilter,
+) -> Event {
+    if thing.data["notice"] == "begins"
+        && let Some((message, hint)) = filter().replacement(thing.kind)
+    {
+        thing.message = format!("{message}; {hint}");
+    }
     Event {
         id,
         at: rfc3339(at_ms),
@@ -79,7 +91,8 @@ impl Serve<WatchSettings> for Agent {
         let from = last_event_id.unwrap_or_else(|| node.changes().latest());
         let followed = node.changes().follow(Some(&from), true).map_err(|e| no_place(&e))?;
         let steps = told(followed, move |numbered: Numbered<SignedChange>| {
-            let wanted = numbered.thing.path.begins_with(&prefix);
+            let path = &numbered.thing.path;
+            let wanted = !path.is_reserved() && path.begins_with(&prefix);
             let node = node.clone();
             async move { if wanted { Some(watched(&node, numbered).await) } else { None } }
         });

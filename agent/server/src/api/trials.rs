@@ -10,20 +10,21 @@ use peerage_model::access::Caller;
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
 
+use super::commit::{outcome_of_one, transact};
 use super::failure::bad_name;
-use super::settings::{outcome_of_one, transact};
-use super::{Agent, Answer, Serve};
+use super::write_options::WriteOptions;
+use super::{Agent, Answer, Serve, Sight, secrets};
 
 impl Serve<ConfirmTrial> for Agent {
     async fn serve(&self, caller: &Caller, request: ConfirmTrial) -> Answer<WriteOutcome> {
-        confirm(&self.node, caller, request).await
+        confirm(&self.node, &self.sight(caller), request).await
     }
 }
 
-async fn confirm(node: &Node, caller: &Caller, request: ConfirmTrial) -> Answer<WriteOutcome> {
+async fn confirm(node: &Node, sight: &Sight, request: ConfirmTrial) -> Answer<WriteOutcome> {
     let ConfirmTrial { path: named, if_match, wait, timeout } = request;
     let path = Path::setting(&named).map_err(|e| bad_name(&e))?;
-    let decide = move |replica: &Replica, _: &Views| {
+    let decide = move |replica: &Replica, _: &Views, sight: &Sight| {
         let fields = replica.document(&path).map(replica::Document::confirming).unwrap_or_default();
         if fields.is_empty() {
             let message = format!("nothing is tried in {named} now");
@@ -38,9 +39,9 @@ async fn confirm(node: &Node, caller: &Caller, request: ConfirmTrial) -> Answer<
                 None => drop(edit.unset.insert(field)),
             }
         }
-        Ok(vec![(path, edit)])
+        secrets::protect(replica, vec![(path, edit)], WriteOptions::new(sight))
     };
-    outcome_of_one(transact(node, caller, wait, timeout, decide).await?)
+    outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
 }
 
 /// What a trial made of its fields, as they are now: it may be over, or somebody has written since.

@@ -1,6 +1,7 @@
 //! Calls through other nodes, as HTTP over the mesh: handed on from here, and answered here.
 
 use std::collections::HashMap;
+use std::future::ready;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::Router;
@@ -20,6 +21,7 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use peerage_api::events::HEARTBEAT;
 use peerage_api::{ApiError, ErrorCode, ROOT};
+use peerage_model::access::Caller;
 use peerage_services::access::{Asking, SignIn};
 use peerage_types::id::NodeId;
 use tokio::sync::Semaphore;
@@ -52,8 +54,10 @@ const HANDED_ON: [HeaderName; 5] =
 /// browser in this node's name.
 const HANDED_BACK: [HeaderName; 3] = [CONTENT_TYPE, CONTENT_LENGTH, ETAG];
 
+const JSON: &str = "application/json";
+
 /// The kinds of answers that the api has. A page would run in this node's name.
-const KINDS: [&str; 3] = ["application/json", "text/event-stream", FILE];
+const KINDS: [&str; 3] = [JSON, "text/event-stream", FILE];
 
 /// The header that names the node which gave an answer.
 const ANSWERED_BY: HeaderName = HeaderName::from_static("x-peerage-node");
@@ -104,10 +108,10 @@ async fn forward(
             ApiError::new(ErrorCode::Internal, "a connection came without its caller")
         })?;
         let (place, name) = (front.place(&node, holder)?, node.name.clone());
+        let is_valid = validity(asking.clone(), &caller, front.agent.sign_in().clone());
         let there = front.agent.call(&caller, node).await?;
         let answer = there.ask(handed_on(request, path)).await?;
-        let sign_in = front.agent.sign_in().clone();
-        Ok(handed_back(answer, &name, place, signed_out(asking.clone(), sign_in)))
+        Ok(handed_back(answer, &name, place, is_valid))
     };
     answered.await.unwrap_or_else(|error: ApiError| refused(&error))
 }
@@ -147,23 +151,31 @@ fn handed_on(request: Request, path: Uri) -> hyper::Request<Body> {
     outgoing
 }
 
-/// The answer of another node, piece by piece. It ends when `signed_out` does.
+/// Passes on the answer of another node piece by piece, for as long as the caller `is_valid`.
 fn handed_back(
     answer: hyper::Response<Incoming>,
     node: &str,
     place: Place,
-    signed_out: impl Future<Output = ()> + Send + 'static,
+    is_valid: impl Fn() -> bool + Clone + Send + 'static,
 ) -> Response {
     let (parts, body) = answer.into_parts();
-    let pieces = body.into_data_stream().take_until(signed_out).map(move |piece| {
+    // A JSON answer was authorized as a whole, and its own request may have ended the session.
+    let is_whole = media_type(&parts.headers) == Some(JSON);
+    let is_valid = move || is_whole || is_valid();
+    let polled = is_valid.clone();
+    let invalid = async move {
+        while polled() {
+            sleep(HEARTBEAT).await;
+        }
+    };
+    let pieces = body.into_data_stream().take_until(invalid).take_while(move |_| {
         let _ = &place;
-        piece
+        ready(is_valid())
     });
     let mut response = Response::new(Body::from_stream(pieces));
     *response.status_mut() = parts.status;
     *response.headers_mut() = only(&HANDED_BACK, &parts.headers);
-    let kind = response.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
-    if !kind.is_some_and(|kind| KINDS.contains(&kind.split(';').next().unwrap_or_default())) {
+    if !media_type(&parts.headers).is_some_and(|kind| KINDS.contains(&kind)) {
         response.headers_mut().remove(CONTENT_TYPE);
     }
     if let Ok(name) = HeaderValue::try_from(node) {
@@ -172,11 +184,21 @@ fn handed_back(
     response
 }
 
-/// Returns once the caller is signed in no more. The other node cannot know it.
-async fn signed_out(asking: Asking, sign_in: SignIn) {
-    while asking.still_holds(&sign_in) {
-        sleep(HEARTBEAT).await;
-    }
+fn media_type(headers: &HeaderMap) -> Option<&str> {
+    headers.get(CONTENT_TYPE)?.to_str().ok()?.split(';').next()
+}
+
+/// Returns a check that the caller is still who the other node is told: its session or token is
+/// valid, and a user of this host has not left the group. The other node cannot know that.
+fn validity(
+    asking: Asking,
+    caller: &Arc<Caller>,
+    sign_in: SignIn,
+) -> impl Fn() -> bool + Clone + use<> {
+    let (caller, rights) = (caller.clone(), sign_in.rights().clone());
+    let identity = move || rights.policy_for(&caller).asker(&caller);
+    let forwarded = identity();
+    move || asking.still_holds(&sign_in) && identity() == forwarded
 }
 
 fn only(names: &[HeaderName], headers: &HeaderMap) -> HeaderMap {

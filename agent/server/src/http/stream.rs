@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use peerage_api::events::{HEARTBEAT, Told};
 use peerage_api::{ApiError, ErrorCode, Item};
+use peerage_model::access::{Asker, Caller, Forwarded, Proof};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
@@ -73,7 +74,9 @@ impl Streams {
         let ends = end.after.map(|after| Instant::now() + after);
         let left = end.items.map(NonZeroU32::get);
         let room = self.room.clone();
-        let telling = Telling { steps, ends, left, by, room, current: None, _place: place };
+        let session = forwarded_session(&by);
+        let telling =
+            Telling { steps, ends, left, by, session, room, current: None, _place: place };
         let events = stream::unfold(telling, |mut telling| async move {
             let event = telling.next().await?;
             Some((Ok::<_, Infallible>(event), telling))
@@ -91,13 +94,31 @@ struct Telling<T> {
     /// How many items the reader still wants; `None` is no bound.
     left: Option<u32>,
     by: By,
+    /// [`forwarded_session`] when the stream began.
+    session: Option<String>,
     room: Room,
     /// The room of the item that is being written out.
     current: Option<Place>,
     _place: Place,
 }
 
+/// Returns the generation of the sessions of a user who asks through another node, or `None` if
+/// this session was ended or the caller is of another kind. The ticket stays on the forwarding
+/// node, which may hear of a sign-out later than this one.
+fn forwarded_session(by: &By) -> Option<String> {
+    let Caller::Forwarded(Forwarded { asker: Asker::User(user), .. }) = &*by.caller else {
+        return None;
+    };
+    let Proof::Session { id, .. } = &user.by else { return None };
+    let access = by.sign_in.rights().policy_for(&by.caller).access;
+    access.account(&user.id).filter(|_| !access.has_ended(id)).map(|it| it.generation.clone())
+}
+
 impl<T: Item> Telling<T> {
+    fn is_authorized(&self) -> bool {
+        self.by.still_holds() && forwarded_session(&self.by) == self.session
+    }
+
     async fn next(&mut self) -> Option<Event> {
         // The connection asks for the next item once it has written the one before.
         self.current = None;
@@ -111,11 +132,11 @@ impl<T: Item> Telling<T> {
             match timeout_at(until, self.steps.recv()).await {
                 Ok(step) => break step?,
                 Err(_) if self.ends.is_some_and(|ends| ends <= Instant::now()) => return None,
-                Err(_) if self.by.still_holds() => {}
+                Err(_) if self.is_authorized() => {}
                 Err(_) => return None,
             }
         };
-        if !self.by.still_holds() {
+        if !self.is_authorized() {
             return None;
         }
         let Step { id, told } = step;

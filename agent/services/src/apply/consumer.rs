@@ -150,7 +150,10 @@ impl Consumer {
     /// Tells it what has changed.
     pub(super) fn tell(&self, changed: &Due) {
         let concerns = changed.paths.iter().any(|path| self.heeds(path));
-        if !concerns && !changed.all {
+        // An approval leaves the description as it is, and may end a failure.
+        let retries =
+            changed.paths.contains(&self.path) && matches!(self.stands(), Standing::Failed(_));
+        if !concerns && !retries && !changed.all {
             return;
         }
         self.due.store(true, Relaxed);

@@ -5,6 +5,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use peerage_crdt::{Path, Replica, SignedChange};
+use peerage_model::approval;
 use peerage_model::settings::typed;
 use peerage_node::feed::{Feed, Next};
 use peerage_node::membership::Membership;
@@ -31,14 +32,14 @@ pub(super) struct Due {
 impl Due {
     pub(super) fn take(&mut self, next: Next<SignedChange>) {
         match next {
-            Next::Thing(numbered) => drop(self.paths.insert(numbered.thing.path.clone())),
+            Next::Thing(numbered) => drop(self.paths.insert(document_of(&numbered.thing))),
             Next::Gap(_) => self.all = true,
         }
     }
 
     /// Takes all changes after the count `at`, as [`Feed::catch_up`].
     pub(super) fn catch_up(&mut self, feed: &Feed<SignedChange>, at: &mut u64) {
-        self.all |= !feed.catch_up(at, |change| self.paths.extend([change.path.clone()]));
+        self.all |= !feed.catch_up(at, |change| self.paths.extend([document_of(change)]));
     }
 
     /// Whether a document may have changed whose path begins with the name of this section.
@@ -50,6 +51,11 @@ impl Due {
     pub(super) fn is_empty(&self) -> bool {
         !self.all && self.paths.is_empty()
     }
+}
+
+/// Returns the document that a change writes or approves.
+fn document_of(change: &SignedChange) -> Path {
+    approval::approved_by(change).unwrap_or_else(|| change.path.clone())
 }
 
 /// Looks at the replica, also where the disk did not take a write of this node just now; `None` where the

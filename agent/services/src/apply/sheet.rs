@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Field, Path, Replica, Stamp};
+use peerage_model::approval;
 use peerage_model::settings::{by_own_schema, for_programs};
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
@@ -53,6 +54,7 @@ impl Sheet {
         if !with_secrets || open.len() == whole.len() {
             return Ok(Some(Self { stamp, open, whole: None }));
         }
+        approval::check(replica, path).map_err(|error| error.to_string())?;
         for (name, value) in whole.iter_mut().filter(|(_, value)| is_sealed(value)) {
             let field = Field::named(name).map_err(|error| error.to_string())?;
             *value = replica.open(path, &field, value).map_err(|_| {

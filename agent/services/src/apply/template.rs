@@ -4,12 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use peerage_cluster::roster;
+use peerage_cluster::roster::{self, Roster};
 use peerage_crdt::{Path, Replica, Stamp};
+use peerage_model::approval;
 use peerage_model::hands::{NewFile, Request};
+use peerage_model::settings::for_programs;
 use peerage_types::address::Address;
 use serde::Deserialize;
+use serde_json::Value;
+use tokio::time::sleep;
 
 use super::due::{BATCH_MAX, read};
 use super::ground::Ground;
@@ -22,6 +27,9 @@ const NEEDS_MAX: usize = 100;
 
 /// How much a template may read, in bytes as JSON.
 const READ_MAX: usize = 8 * 1024 * 1024;
+
+/// How long a consumer whose document has changed waits to be replaced.
+const REPLACED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Who may read a file that names no mode, and one with secrets.
 const MODE: &str = "0644";
@@ -40,6 +48,15 @@ pub(super) struct Said {
     secrets: BTreeSet<String>,
     check: Option<String>,
     reload: Option<String>,
+}
+
+impl Said {
+    /// Returns whether the document still says this. An approval is only for the stored version.
+    fn is_stored(&self, replica: &Replica, path: &Path, roster: &Roster) -> bool {
+        let fields = replica.document(path).map(|document| for_programs(path, document, roster));
+        let stored = fields.and_then(|fields| Self::deserialize(Value::from_iter(fields)).ok());
+        stored.as_ref() == Some(self)
+    }
 }
 
 /// A template at work.
@@ -138,7 +155,7 @@ impl Template {
             self.needs().extend(needs.iter().cloned());
             // One at a time: each may read much.
             let turn = ground.rendering.lock().await;
-            let (documents, latest) = self.look(&needs, ground).await?;
+            let (documents, latest) = self.look(me, &needs, ground).await?;
             let job = Job {
                 name: me.to_string(),
                 text: self.said.text.clone(),
@@ -171,6 +188,7 @@ impl Template {
     /// looks is due again.
     async fn look(
         &self,
+        me: &Path,
         needs: &BTreeSet<Need>,
         ground: &Ground,
     ) -> Result<(Documents, Option<Stamp>), String> {
@@ -187,18 +205,29 @@ impl Template {
         let (mut documents, mut latest, mut bytes) = (Documents::new(), None, 0);
         for batch in Vec::from_iter(named).chunks(BATCH_MAX) {
             let (batch, roster) = (batch.to_vec(), ground.membership.roster());
-            let secrets = self.said.secrets.clone();
+            let (said, me) = (self.said.clone(), me.clone());
             let look = move |replica: &Replica| {
+                let secrets = &said.secrets;
+                if !secrets.is_empty() {
+                    if !said.is_stored(replica, &me, &roster) {
+                        return Ok(None);
+                    }
+                    approval::check(replica, &me).map_err(|error| error.to_string())?;
+                }
                 let look = |path: &Path| {
                     let sheet = Sheet::of(replica, path, &roster, secrets.contains(path.as_str()));
                     let stamp = replica.document(path).and_then(|document| document.stamp());
                     (path.to_string(), stamp, sheet)
                 };
-                batch.iter().map(look).collect::<Vec<_>>()
+                Ok::<_, String>(Some(batch.iter().map(look).collect::<Vec<_>>()))
             };
-            for (path, stamp, sheet) in
-                read(&ground.membership, look).await.ok_or("the agent stops")?
-            {
+            let sheets = read(&ground.membership, look).await.ok_or("the agent stops")??;
+            let Some(sheets) = sheets else {
+                // The consumer of the new version ends this one, so that no failure is reported.
+                sleep(REPLACED_WITHIN).await;
+                return Err("it was changed while it was rendered".to_owned());
+            };
+            for (path, stamp, sheet) in sheets {
                 latest = latest.max(stamp);
                 if let Some(sheet) = sheet.map_err(|why| format!("{path}: {why}"))? {
                     bytes += json(&sheet.open).len();

@@ -2,13 +2,15 @@
 //!
 //! A key is in the settings before the CA hears of it. So any node can finish: it asks the CA which key counts.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use peerage_cluster::secrets::Sealer;
-use peerage_crdt::{Actor, Edit, Field, Path};
-use peerage_model::certs::{ACCOUNTS, Account, Errand, KeyType};
+use peerage_crdt::{Actor, Edit, Field, Path, Replica};
+use peerage_model::approval::{Author, record_edits};
+use peerage_model::certs::{ACCOUNTS, Account, Catalog, Errand, KeyType};
 use peerage_model::settings::is_secret;
-use peerage_node::replica::Acknowledged;
+use peerage_node::replica::{Acknowledged, Edits};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
@@ -51,10 +53,19 @@ impl Office {
     /// A conversation with the CA of an account.
     pub async fn client(&self, name: &str) -> Result<Client, Unsettled> {
         let account = self.account(name)?;
-        Ok(self.client_with(&account, self.account_key(name, &account).await?).await?)
+        self.client_with(name, &account, self.account_key(name, &account).await?).await
     }
 
-    async fn client_with(&self, account: &Account, key: AccountKey) -> Result<Client, AcmeError> {
+    async fn client_with(
+        &self,
+        name: &str,
+        account: &Account,
+        key: AccountKey,
+    ) -> Result<Client, Unsettled> {
+        let (own, seen) = (name.to_owned(), account.clone());
+        let is_current =
+            move |now: &Catalog| now.account(&own).is_ok_and(|now| has_same_ca(now, &seen));
+        crate::approval::check(&self.membership, path(name), Vec::new(), is_current).await?;
         let session = self.outside.session(account.ca.as_deref());
         let mut client = Client::open(session, &account.directory, key).await?;
         client.account.clone_from(&account.url);
@@ -141,7 +152,7 @@ impl Office {
 
     async fn roll_over(&self, name: &str, account: &Account) -> Result<(), Unsettled> {
         let key = self.secret(&path(name), "next-key", account.next_key.as_ref()).await?;
-        let mut new = self.client_with(account, AccountKey::read(&key)?).await?;
+        let mut new = self.client_with(name, account, AccountKey::read(&key)?).await?;
         let changed = async {
             if new.find_account().await?.is_some() {
                 return Ok(());
@@ -177,7 +188,8 @@ impl Office {
             let again = || {
                 let value = replica.document(path.as_ref()?)?.value("next-key")?.clone();
                 let set = [(Field::named("next-key").ok()?, value)].into();
-                Some(((), vec![(path.clone()?, Edit { set, ..Edit::default() })]))
+                let edit = (path.clone()?, Edit { set, ..Edit::default() });
+                Some(((), with_approvals(replica, edit, &BTreeSet::new())?))
             };
             again().ok_or(())
         });
@@ -192,7 +204,7 @@ impl Office {
         }
     }
 
-    /// Sets and takes away fields of an account, unless its keys or its URL have changed since it was `seen`.
+    /// Sets and takes away fields of an account, unless its keys, its URL or its CA have changed since it was `seen`.
     async fn amend<const N: usize>(
         &self,
         name: &str,
@@ -202,11 +214,13 @@ impl Office {
         let (name, seen) = (name.to_owned(), seen.clone());
         let written = self.commit(move |replica, fleet| {
             let now = fleet.catalog.account(&name).ok()?;
-            if (&now.key, &now.next_key, &now.url) != (&seen.key, &seen.next_key, &seen.url) {
+            if (&now.key, &now.next_key, &now.url) != (&seen.key, &seen.next_key, &seen.url)
+                || !has_same_ca(now, &seen)
+            {
                 return None;
             }
             let (path, mut edit) = (Path::setting(&path(&name)).ok()?, Edit::default());
-            let mut sealer = Sealer::new(replica, &fleet.roster);
+            let (mut sealer, mut supplied) = (Sealer::new(replica, &fleet.roster), BTreeSet::new());
             for (field, text) in fields {
                 let field = Field::named(field).ok()?;
                 let Some(mut value) = text.map(Value::from) else {
@@ -215,10 +229,12 @@ impl Office {
                 };
                 if is_secret(path.as_str(), field.as_str()) {
                     value = sealer.seal(&path, &field, &value, &mut rand::rng());
+                    supplied.insert((path.clone(), field.clone()));
                 }
                 edit.set.insert(field, value);
             }
-            Some([(path, edit)].into_iter().chain(sealer.made()).collect())
+            let edits = with_approvals(replica, (path, edit), &supplied)?;
+            Some(edits.into_iter().chain(sealer.made()).collect())
         });
         written.await.map(drop)
     }
@@ -226,6 +242,25 @@ impl Office {
     fn account(&self, name: &str) -> Result<Account, String> {
         self.fleet().catalog.account(name).cloned()
     }
+}
+
+fn has_same_ca(a: &Account, b: &Account) -> bool {
+    (&a.directory, &a.ca) == (&b.directory, &b.ca)
+}
+
+/// Returns an edit of the agent with its approval record. The agent approves only the keys that it
+/// supplies.
+fn with_approvals(
+    replica: &Replica,
+    edit: (Path, Edit),
+    supplied: &BTreeSet<(Path, Field)>,
+) -> Option<Edits> {
+    let name = Actor::agent().who;
+    let author =
+        Author { name: &name, can_read_secrets: &|_| false, supplied, reverted_node: None };
+    let mut edits = vec![edit];
+    edits.extend(record_edits(replica, &edits, author).ok()?);
+    Some(edits)
 }
 
 fn path(name: &str) -> String {

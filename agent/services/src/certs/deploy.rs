@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use peerage_model::certs::{Case, Deployed, Entry, Files, Reason};
+use peerage_model::certs::{CERTS, Case, Catalog, Deployed, Entry, Files, Reason, Source};
 use peerage_model::hands::{CertFiles, Request};
 use peerage_types::address::Address;
 use tokio::time::{sleep, timeout};
 
 use super::x509::{self, Chain};
 use super::{Office, Pair};
+use crate::approval;
 
 /// How long a program may take to serve a certificate after its reload, and how often its port is asked meanwhile.
 const SERVED_WITHIN: Duration = Duration::from_secs(10);
@@ -45,6 +46,16 @@ impl Office {
         outcome
     }
 
+    async fn check_approval(&self, case: &Case<'_>, key_id: &str) -> Result<(), String> {
+        let (slot, spec, key_id) = (case.slot.clone(), case.spec.clone(), key_id.to_owned());
+        let (path, records) = (format!("{CERTS}{}", slot.name), vec![slot.path()]);
+        let is_current = move |now: &Catalog| {
+            now.spec(&slot.name) == Ok(&spec)
+                && now.record(&slot).issued.as_ref().is_some_and(|it| it.key.id == key_id)
+        };
+        approval::check(&self.membership, path, records, is_current).await
+    }
+
     async fn hand_over(&self, case: &Case<'_>) -> Result<(), String> {
         let Files { folder, owner, group, mode, adopt, reload, check } = case.spec.files.clone();
         let (issued, Pair { key, chain }) = self.in_force(case).await?;
@@ -54,6 +65,9 @@ impl Office {
         }
         let mut is_new = case.deployed(case.fleet.me).is_none_or(|it| it.fault.is_some());
         if let Some(folder) = folder {
+            if issued.source == Source::Imported {
+                self.check_approval(case, &issued.key.id).await?;
+            }
             let mode = u32::from_str_radix(&mode, 8).map_err(|_| format!("{mode} is no mode"))?;
             let serial = leaf.serial.clone();
             let files = CertFiles { folder, serial, key, chain, mode, owner, group, adopt };

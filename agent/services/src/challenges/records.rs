@@ -7,7 +7,7 @@ use hickory_proto::rr::{Name, RecordType};
 use peerage_crdt::{Field, Path};
 use peerage_helper::Hands;
 use peerage_model::certs::challenge::txt_value;
-use peerage_model::certs::{Challenge, Method, PLUGINS, Plugin};
+use peerage_model::certs::{Catalog, Challenge, Method, PLUGINS, Plugin};
 use peerage_model::hands::{DnsChange, Request};
 use peerage_node::membership::Membership;
 use peerage_types::address::HostName;
@@ -19,6 +19,7 @@ use tokio::sync::Mutex;
 use super::dns::{Dns, DnsError, challenge_name, shown};
 use super::update::Primary;
 use super::{Claim, domain_of};
+use crate::approval;
 
 /// The records of one proof.
 pub(super) struct Records {
@@ -43,6 +44,13 @@ impl Records {
         plugin: &Plugin,
         claim: &Claim,
     ) -> Result<Option<Self>, String> {
+        if plugin.is_dns() {
+            let (name, method) = (claim.plugin.clone(), plugin.method.clone());
+            let path = format!("{PLUGINS}{name}");
+            let is_current =
+                move |now: &Catalog| now.plugin(&name).is_ok_and(|it| it.method == method);
+            approval::check(membership, path, Vec::new(), is_current).await?;
+        }
         let (writer, dns) = match &plugin.method {
             Method::Rfc2136 { server, server_port, key_name, key_algorithm, key } => {
                 let key: String = secret(membership, &claim.plugin, "key", key).await?;

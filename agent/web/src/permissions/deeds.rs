@@ -1,8 +1,8 @@
 //! What the forms about rights do: each asks the api for one operation.
 
 use peerage_api::access::{
-    AddGrant, AddGroup, AddRole, AddUser, EndSession, RemoveGrant, RemoveGroup, RemoveRole,
-    RemoveUser, RevokeToken, SetGroup, SetPassword, SetRole, SetUser, SignOut,
+    AddGrant, AddGroup, AddRole, AddUser, ChangePassword, EndSession, RemoveGrant, RemoveGroup,
+    RemoveRole, RemoveUser, RevokeToken, SetGroup, SetRole, SetUser, SignOut,
 };
 use peerage_api::{ApiError, ErrorCode, Span};
 use peerage_server::api::Answer;
@@ -121,7 +121,9 @@ async fn change_user(
         "password" => {
             let current = Some(filled.text("current").to_owned()).filter(|text| !text.is_empty());
             let password = filled.text("password").to_owned();
-            return Some(view.ask(SetPassword { user, password, current }).await.map(drop));
+            let revoke_tokens = filled.given("revoke_tokens").is_some();
+            let request = ChangePassword { user, password, current, revoke_tokens };
+            return Some(view.ask(request).await.map(drop));
         }
         "sign-out" => return Some(view.ask(SignOut { user }).await.map(drop)),
         "end-session" => {

@@ -30,7 +30,7 @@ use self::asking::Doubt;
 use self::draft::{Filled, Refused};
 use self::place::Place;
 use self::question::Question;
-pub(super) use self::tokens::own as own_tokens;
+pub(super) use self::tokens::{own as own_tokens, revoke_checkbox};
 use super::datacenter::Tab;
 use super::other_eyes;
 use super::page::answering;

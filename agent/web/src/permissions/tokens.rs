@@ -11,12 +11,20 @@ use super::asking::Doubt;
 use super::choices::USERS;
 use super::draft::{Draft, Filled, Line, Refused};
 use super::place::Place;
-use crate::page::{answering, panel as panel_of};
+use crate::page::{answering, check, panel as panel_of};
 use crate::view::View;
 
 /// The panel of the tokens of whoever is signed in, for the page of that user.
 pub(crate) fn own(view: &View, tokens: &[Token], user: &str) -> Markup {
     panel(view, &Place::Own, tokens, Some(user), None)
+}
+
+/// Returns the checkbox of a password form that revokes these tokens, if there are any.
+pub(crate) fn revoke_checkbox(view: &View, tokens: &[Token], is_on: bool) -> Markup {
+    let words = &view.words().account;
+    let names = Vec::from_iter(tokens.iter().map(|token| token.name.as_str())).join(", ");
+    let help = (words.revoke_tokens_help)(&names);
+    html! { @if !tokens.is_empty() { (check("revoke_tokens", words.revoke_tokens, &help, is_on)) } }
 }
 
 /// The panel of these tokens. The form makes one for `user`, given by id, or for whom one types.

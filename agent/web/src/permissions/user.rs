@@ -3,7 +3,7 @@
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::access::{
-    Group, ListGrants, ListGroups, ListSessions, ListTokens, ListUsers, User,
+    Group, ListGrants, ListGroups, ListSessions, ListTokens, ListUsers, Token, User,
 };
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{Area, Resource, Verb};
@@ -44,7 +44,7 @@ pub(super) async fn page(view: &View, id: &str, refused: Option<&Refused>) -> Re
             section.panel {
                 header { h2 { (words.account) } }
                 div.body { p.soft { (words.account_help) } }
-                @if may_keys.is_none() { (password(view, &place, user, refused)) }
+                @if may_keys.is_none() { (password(view, &place, user, &tokens, refused)) }
                 @if may_modify.is_none() { (details(view, &place, user, refused)) }
             }
         }
@@ -138,7 +138,13 @@ async fn signed_in(view: &View, place: &Place, user: &User, may_end: bool) -> Ma
     }
 }
 
-fn password(view: &View, place: &Place, user: &User, refused: Option<&Refused>) -> Markup {
+fn password(
+    view: &View,
+    place: &Place,
+    user: &User,
+    tokens: &[Token],
+    refused: Option<&Refused>,
+) -> Markup {
     let (words, draft) = (&view.words().permissions, Draft::new("password", place, refused));
     let own = view.asking.who.as_ref().ok().and_then(|caller| caller.user());
     let is_own = own.is_some_and(|own| own.id.to_string() == user.id);
@@ -147,6 +153,7 @@ fn password(view: &View, place: &Place, user: &User, refused: Option<&Refused>) 
             (draft.password("current", words.current, "", "current-password"))
         }
         (draft.password("password", words.new_password, words.password_help, "new-password"))
+        (tokens::revoke_checkbox(view, tokens, draft.has("revoke_tokens", "true", false)))
     };
     draft.folded(words.set_password, &fields, words.set_it)
 }

@@ -21,6 +21,10 @@ texts! {
         current: "Present password", "目前密碼";
         new_password: "New password", "新密碼";
         password_help: "15 characters or more, such as four words", "至少 15 個字元，例如四個單字";
+        revoke_tokens: "Also revoke all tokens", "同時撤銷所有權杖";
+        revoke_tokens_help(&str):
+            |names| format!("Do this if the old password was stolen. Otherwise these go on working: {names}"),
+            |names| format!("若舊密碼遭竊，請勾選。否則下列權杖仍然有效：{names}");
         change_it: "Change the password", "變更密碼";
         signs_out: "It signs you out everywhere.", "所有工作階段都會登出。";
         codes: "Codes of an app", "應用程式驗證碼";

@@ -156,7 +156,7 @@ texts! {
             |user| format!("Programs that use it can do nothing more in the name of {user}. It cannot be undone."),
             |user| format!("使用此權杖的程式將無法再以 {user} 的身分執行任何操作。此動作無法復原。");
         make_token: "Make a token", "產生權杖";
-        scope_help: "`read`, `all`, or `ROLE@PATH`. Empty means read.", "`read`、`all` 或 `ROLE@PATH`。留空表示 read。";
+        scope_help: "`read`, `secrets`, `all`, or `ROLE@PATH`. Empty means read, without secrets.", "`read`、`secrets`、`all` 或 `ROLE@PATH`。留空表示 read，不含機密。";
         ttl_help: "Such as 30d. Empty means 90 days, 0 means no end.", "例如 30d。留空表示 90 天，0 表示無期限。";
         current: "Your present password", "您目前的密碼";
         current_help:

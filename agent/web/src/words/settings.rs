@@ -60,6 +60,13 @@ texts! {
             "已離開的節點仍知道這些值。請先在使用處變更，再於此處更新。";
         known_to(&str): |names| format!("known to {names}"), |names| format!("{names} 知道");
         known_to_none: "no member can open it", "沒有成員能解開";
+        withheld:
+            "Nobody who may read these secrets has approved the destination below, so they are withheld:",
+            "下列目的地尚未經有權讀取機密的人核准，因此暫不提供這些機密：";
+        approve: "Approve this destination", "核准此目的地";
+        who_approves:
+            "Someone with the right secrets.audit can approve it. Setting the secret again does so, too.",
+            "具有 secrets.audit 權限的人可以核准；重新設定機密也有同樣效果。";
         reveal: "Show secrets", "顯示機密";
         try_out: "Try it for a minute", "先試一分鐘";
         tried_until(&str, &str):

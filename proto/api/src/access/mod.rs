@@ -19,7 +19,10 @@ pub use sessions::{
     SignedOut,
 };
 pub use tokens::{CreateToken, CreatedToken, ListTokens, RevokeToken, Token};
-pub use users::{AddUser, CanUser, ListUsers, RemoveUser, SetPassword, SetUser, User, Verdict};
+pub use users::{
+    AddUser, CanUser, ChangePassword, ListUsers, PasswordChanged, RemoveUser, SetPassword, SetUser,
+    User, Verdict,
+};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

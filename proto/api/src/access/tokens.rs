@@ -55,8 +55,8 @@ pub struct CreateToken {
     pub name: String,
     /// Whose rights it gets.
     pub user: String,
-    /// What it may be used for: `read` (the default), `all` that the user may do but to decide who may do what,
-    /// or `ROLE@PATH`. Several add up.
+    /// What it may be used for: `read` (the default, without secrets), `secrets` (reading settings with their
+    /// secrets), `all` that the user may do but to decide who may do what, or `ROLE@PATH`. Several add up.
     #[serde(default)]
     pub scopes: Vec<String>,
     /// After how long it expires; `None` is 90 days, a span of zero means never.

@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Gone;
+use super::Token;
 use crate::{Item, Listed, Method, Operation, Span, Whole};
 
 /// Lists the users that the caller may see, by name.
@@ -147,7 +148,56 @@ impl Operation for RemoveUser {
     }
 }
 
-/// Gives a user another password. All sessions of the user end.
+/// Gives a user another password. All sessions of the user end; its tokens end only on request.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "SetPassword")]
+pub struct ChangePassword {
+    /// Which user.
+    pub user: String,
+    /// The new password.
+    pub password: String,
+    /// The password that it has now: needed of users who change their own.
+    #[serde(default)]
+    pub current: Option<String>,
+    /// Whether to revoke all tokens of the user in the same commit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub revoke_tokens: bool,
+}
+
+/// Omits the passwords.
+impl std::fmt::Debug for ChangePassword {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "ChangePassword({:?}, ..)", self.user)
+    }
+}
+
+impl Operation for ChangePassword {
+    type Answer = Whole<PasswordChanged>;
+    const METHOD: Method = SetPassword::METHOD;
+    const PATH: &'static str = SetPassword::PATH;
+    const VERB: Verb = SetPassword::VERB;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Account(&self.user)
+    }
+}
+
+/// A user with a new password, and what became of its tokens.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PasswordChanged {
+    /// The user.
+    #[serde(flatten)]
+    pub user: User,
+    /// The tokens that still work. Whoever knew the old password may have created some.
+    #[serde(default)]
+    pub tokens: Vec<Token>,
+    /// The tokens that were revoked.
+    #[serde(default)]
+    pub revoked_tokens: Vec<Token>,
+}
+
+/// [`ChangePassword`] that keeps the tokens.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetPassword {

@@ -295,7 +295,8 @@ impl<'a> Judge<'a> {
                 let decides = self.verb.area == Area::Access && self.verb.deed != Deed::Audit;
                 !decides && self.verb != Verb::INVITE
             }
-            Scope::Read => self.verb.deed == Deed::Audit,
+            Scope::Read => self.verb.deed == Deed::Audit && self.verb.area != Area::Secrets,
+            Scope::Secrets => [Area::Secrets, Area::Settings].map(Verb::audit).contains(&self.verb),
             Scope::Role(role, place) => {
                 access.verbs(role, false).has(self.verb) && covers(place, true)
             }
@@ -451,6 +452,9 @@ impl Refusal<'_> {
             (Cause::Forbidden(grant), _) => {
                 let id = grant.id.map(|id| id.short()).unwrap_or_default();
                 format!("{} can end it: `peerage grant remove {id}`", self.grantors(&grant.place))
+            }
+            (Cause::Scope(_), _) if self.right.verb.area == Area::Secrets => {
+                "make a token with `--scope secrets`; scopes add up".to_owned()
             }
             (Cause::Scope(token), _) => {
                 let place = self.place();

@@ -99,12 +99,14 @@ impl fmt::Debug for ApiToken {
 /// What a token may be used for, of all that its user may do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scope {
-    /// All that only looks.
+    /// All that only looks, except at secrets.
     Read,
     /// All that its user may do, but for invitations and changes of who may do what.
     All,
     /// The verbs of a role on a place and below it.
     Role(RoleRef, Place),
+    /// Reading settings with their secrets.
+    Secrets,
 }
 
 impl Scope {
@@ -113,6 +115,7 @@ impl Scope {
         match text {
             "read" => Some(Self::Read),
             "all" => Some(Self::All),
+            "secrets" => Some(Self::Secrets),
             _ => {
                 let (role, place) = text.split_once('@')?;
                 Some(Self::Role(role.parse().ok()?, Place::read(place)?))
@@ -126,6 +129,7 @@ impl fmt::Display for Scope {
         match self {
             Self::Read => f.write_str("read"),
             Self::All => f.write_str("all"),
+            Self::Secrets => f.write_str("secrets"),
             Self::Role(role, place) => write!(f, "{role}@{place}"),
         }
     }

@@ -9,8 +9,8 @@ use peerage_model::access::{
 use peerage_services::access::NotSignedIn;
 use serde_json::json;
 
-use super::users::{changing, is_own_session, meant, signed_out};
-use super::writing::{Sight, write};
+use super::users::{changing, is_own_session, signed_out};
+use super::writing::{Sight, meant, write};
 use crate::api::{Agent, Answer, Serve};
 
 impl Serve<SetCodes> for Agent {

@@ -9,8 +9,7 @@ use peerage_model::access::{
 };
 use peerage_types::id::GrantId;
 
-use super::users::ends_ms;
-use super::writing::{Sight, bounded, nobody, write};
+use super::writing::{Sight, bounded, ends_ms, nobody, write};
 use crate::api::failure::unresolved;
 use crate::api::settings::lasting;
 use crate::api::{Agent, Answer, List, Serve};

@@ -7,8 +7,7 @@ use peerage_host::clock::rfc3339;
 use peerage_model::access::{Access, ApiToken, Caller, Policy, SCOPES_MAX, Scope, Subject, Token};
 use peerage_types::id::TokenId;
 
-use super::users::{ends_ms, meant};
-use super::writing::{Sight, free_name, nobody, write};
+use super::writing::{Sight, ends_ms, free_name, meant, nobody, write};
 use crate::api::{Agent, Answer, List, Serve};
 
 /// How long a token lasts if nobody says otherwise.
@@ -24,7 +23,7 @@ impl Serve<ListTokens> for Agent {
     }
 }
 
-fn shown(token: &Token, policy: &Policy) -> api::Token {
+pub(super) fn shown(token: &Token, policy: &Policy) -> api::Token {
     let Policy { access, roster, .. } = policy;
     api::Token {
         name: token.name.shown.clone(),
@@ -43,11 +42,13 @@ fn scope(text: &str, access: &Access, roster: &Roster) -> Answer<Scope> {
     match text {
         "read" => return Ok(Scope::Read),
         "all" => return Ok(Scope::All),
+        "secrets" => return Ok(Scope::Secrets),
         _ => {}
     }
     let wrong = |message: String| {
-        ApiError::new(ErrorCode::BadRequest, message)
-            .hint("write read, all, or ROLE@PATH, such as SettingsEditor@/settings/storage")
+        ApiError::new(ErrorCode::BadRequest, message).hint(
+            "write read, secrets, all, or ROLE@PATH, such as SettingsEditor@/settings/storage",
+        )
     };
     // A role's name may hold an '@', and a path begins with '/'.
     let at = text.find("@/").ok_or_else(|| wrong(format!("{text:?} is no scope")))?;

@@ -3,21 +3,23 @@
 use std::mem;
 
 use peerage_api::access::{
-    self as api, AddUser, CanUser, Gone, ListUsers, RemoveUser, SetPassword, SetUser, SignOut,
-    SignedOut, Verdict,
+    self as api, AddUser, CanUser, ChangePassword, Gone, ListUsers, PasswordChanged, RemoveUser,
+    SetPassword, SetUser, SignOut, SignedOut, Verdict,
 };
-use peerage_api::{ApiError, ErrorCode, Span};
+use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Edit, Path};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
-    Access, Account, COMMENT_CHARS_MAX, Caller, Decision, Policy, Proof, Resource, Subject, User,
-    Verb, Wish, access_name, check_password, decide,
+    Access, Account, COMMENT_CHARS_MAX, Caller, Decision, Policy, Proof, Resource, Subject, Token,
+    User, Verb, Wish, access_name, check_password, decide,
 };
 use peerage_services::access::NotSignedIn;
 use peerage_types::id::{NodeId, SessionId, UserId};
 
+use super::tokens;
 use super::writing::{
-    Sight, bad_name, bounded, free_name, groups, groups_to_quit, nobody, removing, write,
+    Sight, bad_name, bounded, ends_ms, free_name, groups, groups_to_quit, meant, nobody, removing,
+    write,
 };
 use crate::api::{Agent, Answer, List, Serve};
 
@@ -55,12 +57,6 @@ fn now((id, policy): (UserId, Policy)) -> Answer<api::User> {
     let account = policy.access.account(&id);
     let account = account.ok_or_else(|| nobody("user", &policy.access.name_of(&id)))?;
     Ok(shown(account, &policy.access))
-}
-
-/// When a span from now ends, in milliseconds since 1970; a span of zero means never.
-pub(super) fn ends_ms(span: Span, now_ms: u64) -> Option<u64> {
-    let span_ms = span.duration().as_millis() as u64;
-    (span_ms > 0).then(|| now_ms.saturating_add(span_ms))
 }
 
 /// A text that no session had before.
@@ -116,11 +112,6 @@ impl Serve<AddUser> for Agent {
     }
 }
 
-/// The user that a request names.
-pub(super) fn meant<'a>(access: &'a Access, name: &str) -> Answer<&'a Account> {
-    access.account_named(name).ok_or_else(|| nobody("user", name))
-}
-
 impl Serve<SetUser> for Agent {
     async fn serve(&self, caller: &Caller, request: SetUser) -> Answer<api::User> {
         bounded("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
@@ -131,12 +122,17 @@ impl Serve<SetUser> for Agent {
             let id = account.id;
             let taken = taken(sight.access, Some(id));
             let name = name.map(|name| free_name(&name, "user", taken)).transpose()?;
+            // Sessions must not come back with the account. Ending them on both transitions also
+            // covers accounts that expired, or that version 0.1 disabled.
+            let is_renewed = expires.is_some() && account.has_expired(sight.touch.at_ms);
+            let ends_sessions = is_renewed || enabled == Some(account.disabled);
             let wish = Wish {
                 name,
                 comment,
                 mail,
                 expires_ms: expires.map(|span| ends_ms(span, sight.touch.at_ms)),
                 enabled,
+                generation: ends_sessions.then(generation),
                 enters: groups(sight.access, &join)?,
                 quits: groups_to_quit(sight.access, &account.groups, &quit)?,
                 ..Wish::default()
@@ -160,15 +156,37 @@ impl Serve<RemoveUser> for Agent {
 }
 
 impl Serve<SetPassword> for Agent {
-    async fn serve(&self, caller: &Caller, mut request: SetPassword) -> Answer<api::User> {
+    async fn serve(&self, caller: &Caller, request: SetPassword) -> Answer<api::User> {
+        let SetPassword { user, password, current } = request;
+        let request = ChangePassword { user, password, current, revoke_tokens: false };
+        Ok(self.serve(caller, request).await?.user)
+    }
+}
+
+impl Serve<ChangePassword> for Agent {
+    async fn serve(&self, caller: &Caller, mut request: ChangePassword) -> Answer<PasswordChanged> {
         let name = self.confirm_own(caller, &mut request.user, request.current.take()).await?;
         let hash = self.hashed(mem::take(&mut request.password), &name).await?;
-        let decide = |sight: &Sight<'_>, request: SetPassword| {
+        let revokes = request.revoke_tokens;
+        let decide = move |sight: &Sight<'_>, request: ChangePassword| {
             let id = meant(sight.access, &request.user)?.id;
-            let wish = Wish { password: Some(hash), ..signed_out() };
-            Ok((id, vec![changing(sight, id, &wish)]))
+            let mut edits =
+                vec![changing(sight, id, &Wish { password: Some(hash), ..signed_out() })];
+            let mut listed = Vec::new();
+            let own = sight.access.tokens().filter(|token| token.user == id);
+            for token in own.filter(|token| token.holds_at(sight.touch.at_ms)) {
+                listed.push(tokens::shown(token, sight.policy));
+                if revokes {
+                    edits.push((Subject::Token(token.id).path(), Token::revoking(sight.touch)));
+                }
+            }
+            listed.sort_by(|a, b| a.name.cmp(&b.name));
+            Ok(((id, listed), edits))
         };
-        now(write(self, caller, request, decide).await?)
+        let ((id, listed), policy) = write(self, caller, request, decide).await?;
+        let (tokens, revoked_tokens) =
+            if revokes { (Vec::new(), listed) } else { (listed, Vec::new()) };
+        Ok(PasswordChanged { user: now((id, policy))?, tokens, revoked_tokens })
     }
 }
 

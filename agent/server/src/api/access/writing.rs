@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use peerage_api::{ApiError, ErrorCode, Operation};
+use peerage_api::{ApiError, ErrorCode, Operation, Span};
 use peerage_crdt::Replica;
 use peerage_model::access::{
-    Access, BadName, Caller, Groups, Policy, Rank, Subject, Touch, access_name, same_name,
+    Access, Account, BadName, Caller, Groups, Policy, Rank, Subject, Touch, access_name, same_name,
 };
 use peerage_node::replica::Edits;
 use peerage_types::id::GroupId;
@@ -148,4 +148,15 @@ pub(super) fn removing(sight: &Sight<'_>, subject: Subject) -> Answer<(u32, Edit
     keeps_forbids(sight, subject)?;
     let edits = sight.access.removing(sight.replica, subject, sight.touch);
     Ok((u32::try_from(edits.len() - 1).unwrap_or(u32::MAX), edits))
+}
+
+/// When a span from now ends, in milliseconds since 1970; a span of zero means never.
+pub(super) fn ends_ms(span: Span, now_ms: u64) -> Option<u64> {
+    let span_ms = span.duration().as_millis() as u64;
+    (span_ms > 0).then(|| now_ms.saturating_add(span_ms))
+}
+
+/// The user that a request names.
+pub(super) fn meant<'a>(access: &'a Access, name: &str) -> Answer<&'a Account> {
+    access.account_named(name).ok_or_else(|| nobody("user", name))
 }

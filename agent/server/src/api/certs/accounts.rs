@@ -21,11 +21,11 @@ use crate::api::{Agent, Answer, List, Serve};
 const GOES_ON: &str = "the nodes go on trying: `peerage acme account list` tells how it stands";
 
 impl Serve<ListAccounts> for Agent {
-    async fn serve(&self, _: &Caller, _: ListAccounts) -> Answer<List<AcmeAccount>> {
+    async fn serve(&self, caller: &Caller, _: ListAccounts) -> Answer<List<AcmeAccount>> {
         let mut all = Vec::new();
         if let Some(office) = self.certs.office() {
             for name in office.fleet().catalog.accounts.keys() {
-                all.extend(self.shown_account(name).await.ok());
+                all.extend(self.shown_account(caller, name).await.ok());
             }
         }
         Ok(List::made(all))
@@ -33,8 +33,8 @@ impl Serve<ListAccounts> for Agent {
 }
 
 impl Serve<GetAccount> for Agent {
-    async fn serve(&self, _: &Caller, GetAccount { name }: GetAccount) -> Answer<AcmeAccount> {
-        self.shown_account(&name).await
+    async fn serve(&self, caller: &Caller, GetAccount { name }: GetAccount) -> Answer<AcmeAccount> {
+        self.shown_account(caller, &name).await
     }
 }
 
@@ -88,7 +88,7 @@ impl Serve<AddAccount> for Agent {
         };
         self.store(caller, first_key_stays).await?;
         match office.settle(&name).await {
-            Ok(()) => self.shown_account(&name).await,
+            Ok(()) => self.shown_account(caller, &name).await,
             Err(Unsettled::Ca(error)) if !error.is_passing() && before.directory.is_empty() => {
                 self.drop_document(caller, ACCOUNTS, name).await?;
                 Err(failed(error))
@@ -162,7 +162,7 @@ impl Serve<RolloverAccount> for Agent {
             Err(error) if now.next_key.is_some() => Err(failed(error).hint(GOES_ON)),
             Err(error) => Err(failed(error).hint("the account keeps its key")),
             Ok(()) if now.key == old => Err(failed("the CA did not take the new key")),
-            Ok(()) => self.shown_account(&name).await,
+            Ok(()) => self.shown_account(caller, &name).await,
         }
     }
 }
@@ -213,10 +213,10 @@ impl Agent {
     ) -> Answer<AcmeAccount> {
         let edits = vec![(path_of(ACCOUNTS, name)?, edit_of(fields)?)];
         self.store(caller, |_, _| Ok(edits)).await?;
-        self.shown_account(name).await
+        self.shown_account(caller, name).await
     }
 
-    async fn shown_account(&self, name: &str) -> Answer<AcmeAccount> {
+    async fn shown_account(&self, caller: &Caller, name: &str) -> Answer<AcmeAccount> {
         let (office, account) = (self.office()?, self.acme_account(name)?);
         let (catalog, path) = (office.fleet().catalog, path_of(ACCOUNTS, name)?);
         // The signed change that wrote the terms tells who agreed.
@@ -228,7 +228,11 @@ impl Agent {
         let agreement = member(&self.node)?.replica.read(agreement).await.map_err(not_written)?;
         let (agreed_by, agreed_ms) = agreement.unzip();
         let key = office.account_key(name, &account).await;
-        let uses = |cert: &String| catalog.spec(cert).is_ok_and(|it| it.account() == Some(name));
+        let sight = self.sight(caller);
+        let uses = |cert: &String| {
+            catalog.spec(cert).is_ok_and(|it| it.account() == Some(name))
+                && sight.can_read_cert(cert)
+        };
         Ok(AcmeAccount {
             name: name.to_owned(),
             state: state(&account),

@@ -13,8 +13,9 @@ use peerage_node::replica::{Edits, Views};
 use peerage_services::certs::Office;
 
 use crate::api::failure::{bad_name, member, not_written, standalone};
-use crate::api::fitting::{Manner, Returns, fitted};
-use crate::api::{Agent, Answer, secrets, settings};
+use crate::api::fitting::fitted;
+use crate::api::write_options::{Returns, WriteOptions};
+use crate::api::{Agent, Answer, Sight, commit, settings};
 
 impl Agent {
     pub(super) fn office(&self) -> Answer<Arc<Office>> {
@@ -43,20 +44,12 @@ impl Agent {
         caller: &Caller,
         decide: impl FnOnce(&Replica, &Views) -> Answer<Edits> + Send + 'static,
     ) -> Answer<()> {
-        let (policy, by) = (self.sign_in.rights().policy(), caller.clone());
-        let decide = move |replica: &Replica, views: &Views| {
-            let is_record = |(path, _): &(Path, Edit)| path.is_reserved();
-            let (records, edits): (Edits, Edits) =
-                decide(replica, views)?.into_iter().partition(is_record);
-            let sees = |path: &Path| settings::may_read(&policy, &by, path);
-            let knows = |path: &Path| secrets::may_see(&policy, &by, path);
+        let decide = move |replica: &Replica, views: &Views, sight: &Sight| {
             // Here a certificate or a plugin may change its type.
-            let returns = Returns::OneField;
-            let manner =
-                Manner { sees: &sees, knows: &knows, returns, ..Manner::plain(&views.roster) };
-            Ok([fitted(replica, edits, manner)?, records].concat())
+            let options = WriteOptions { returns: Returns::OneField, ..WriteOptions::new(sight) };
+            fitted(replica, decide(replica, views)?, options)
         };
-        settings::transact(&self.node, caller, Wait::Local, None, decide).await.map(drop)
+        commit::transact(&self.node, &self.sight(caller), Wait::Local, None, decide).await.map(drop)
     }
 
     /// Removes a document that nothing refers to.

@@ -106,8 +106,9 @@ impl Draft {
                 && spec.members(roster).any(|member| other.is_for(member, roster))
         };
         let mut others = fleet.catalog.specs.iter().filter(|(other, _)| &***other != name);
-        if let Some((other, _)) = others.find(|(_, it)| it.value.as_ref().is_ok_and(clashes)) {
-            return Err(format!("{other} uses that folder: give each certificate its own"));
+        // The caller may not be allowed to know the name of the other one.
+        if others.any(|(_, it)| it.value.as_ref().is_ok_and(clashes)) {
+            return Err("another certificate uses that folder: give each its own".to_owned());
         }
         let slots = Catalog::slots(name, spec, roster);
         let cases = slots.iter().filter_map(|slot| fleet.case_with(slot, spec));

@@ -20,8 +20,9 @@ const DNS_SECONDS_MAX: u64 = 90;
 const HTTP_SECONDS_MAX: u64 = 3;
 
 impl Serve<ListPlugins> for Agent {
-    async fn serve(&self, _: &Caller, _: ListPlugins) -> Answer<List<AcmePlugin>> {
-        let all = if self.certs.office().is_some() { self.plugins().await? } else { Vec::new() };
+    async fn serve(&self, caller: &Caller, _: ListPlugins) -> Answer<List<AcmePlugin>> {
+        let all =
+            if self.certs.office().is_some() { self.plugins(caller).await? } else { Vec::new() };
         Ok(List::made(all))
     }
 }
@@ -34,7 +35,7 @@ impl Serve<SetPlugin> for Agent {
             Ok(vec![(path.clone(), change(replica, &path, fields, &unset)?)])
         });
         stored.await?;
-        let shown = self.plugins().await?.into_iter().find(|plugin| plugin.name == name);
+        let shown = self.plugins(caller).await?.into_iter().find(|plugin| plugin.name == name);
         shown.ok_or_else(|| not_found(PLUGINS, &name))
     }
 }
@@ -87,13 +88,15 @@ impl Serve<RemovePlugin> for Agent {
 }
 
 impl Agent {
-    async fn plugins(&self) -> Answer<Vec<AcmePlugin>> {
+    async fn plugins(&self, caller: &Caller) -> Answer<Vec<AcmePlugin>> {
         let documents = self.documents(PLUGINS.to_owned()).await?;
         let catalog = self.office()?.fleet().catalog;
+        let sight = self.sight(caller);
         let shown = documents.into_iter().map(|(name, fields)| {
             let uses = |cert: &String| {
                 let issuer = catalog.spec(cert).map(|spec| &spec.issuer);
                 matches!(issuer, Ok(Issuer::Acme { plugin, .. }) if *plugin == name)
+                    && sight.can_read_cert(cert)
             };
             let certs = catalog.specs.keys().map(ToString::to_string).filter(uses).collect();
             let challenge = catalog.plugin(&name).map_or("", Plugin::challenge_type).to_owned();

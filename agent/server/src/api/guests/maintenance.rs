@@ -15,7 +15,7 @@ use super::steering::checked;
 use crate::api::agent::to_the_end;
 use crate::api::failure::member;
 use crate::api::rights::admit;
-use crate::api::{Agent, Answer, Happening, Serve, settings};
+use crate::api::{Agent, Answer, Happening, Serve, commit};
 
 impl Serve<DrainNode> for Agent {
     async fn serve(&self, caller: &Caller, request: DrainNode) -> Answer<DrainReport> {
@@ -156,8 +156,8 @@ impl Agent {
         if !dry_run && mark.as_ref() != self.marks().maintenance(&node) {
             let edit =
                 mark.as_ref().map_or_else(|| Maintenance::end(&node), |mark| mark.edit(&node));
-            let decision = move |_: &Replica, _: &Views| Ok(vec![edit]);
-            settings::transact(&self.node, caller, Wait::Local, None, decision).await?;
+            let decision = move |_: &Replica, _: &Views, _: &_| Ok(vec![edit]);
+            commit::transact(&self.node, &self.sight(caller), Wait::Local, None, decision).await?;
             let words =
                 if mark.is_some() { "is in maintenance (marked)" } else { "is out of maintenance" };
             let message = format!("{name} {words}, by {}", self.who(caller));

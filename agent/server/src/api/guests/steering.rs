@@ -15,7 +15,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::api::calls::Target;
-use crate::api::{Agent, Answer, Happening, Serve, settings};
+use crate::api::{Agent, Answer, Happening, Serve, commit};
 
 /// How long the id of an operation may be.
 const ID_BYTES_MAX: usize = 64;
@@ -154,7 +154,7 @@ impl Agent {
     ) -> Answer<()> {
         let rules_all = Verb::modify(Area::DataCenter).on(Resource::Root);
         let rules_all = decide(&self.sign_in.rights().policy(), caller, rules_all).allows();
-        let decision = move |replica: &Replica, views: &Views| {
+        let decision = move |replica: &Replica, views: &Views, _: &_| {
             let edit = views.marks.tagging(&node, guest.as_ref(), (&add, &remove));
             let edit = edit.map_err(|why| ApiError::new(ErrorCode::BadRequest, why))?;
             let rules = TagRules::of(replica, &views.marks);
@@ -168,7 +168,9 @@ impl Agent {
             }
             Ok(edit.into_iter().collect())
         };
-        settings::transact(&self.node, caller, Wait::Local, None, decision).await.map(drop)
+        commit::transact(&self.node, &self.sight(caller), Wait::Local, None, decision)
+            .await
+            .map(drop)
     }
 }
 

@@ -1,0 +1,99 @@
+//! `peerage settings approve`: lists and approves the destinations of withheld secrets.
+
+use clap::Args;
+use peerage_api::approvals::{ApproveDestination, ListPendingApprovals, PendingApproval};
+use peerage_api::settings::GetDocument;
+use peerage_api::{ApiError, ErrorCode, composed};
+
+use super::super::completion::paths;
+use super::super::table::Table;
+use super::super::text::{one_line, value};
+use super::{Client, Console, Outcome, WaitArgs, reached};
+
+#[derive(Debug, Args)]
+pub struct ApproveArgs {
+    /// The document; without it, list those that wait
+    #[arg(add = paths())]
+    path: Option<String>,
+    /// Do not ask
+    #[arg(long, short, requires = "path")]
+    yes: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+pub(super) async fn approve(args: ApproveArgs, client: &Client, console: &mut Console) -> Outcome {
+    let ApproveArgs { path, yes, wait: WaitArgs { wait, timeout } } = args;
+    let Some(path) = path else { return list(client, console).await };
+    let pending = pending(&path, client).await?;
+    if let Some(pending) = pending.as_ref().filter(|_| !yes) {
+        let question = one_line(&format!("Send {} there?", pending.secrets.join(" and ")));
+        if !console.can_ask() {
+            let message = format!("there is no terminal to confirm the destination of {path}");
+            let hint = "`peerage settings approve` shows it; then repeat this with --yes";
+            return Err(ApiError::new(ErrorCode::NeedsForce, message).hint(hint).into());
+        }
+        if !console.confirm(&destination(pending), &question)? {
+            return Err(ApiError::new(ErrorCode::Refused, "nothing was approved").into());
+        }
+    }
+    // A destination that changed after it was looked up here must not be approved unseen.
+    let if_match = match pending {
+        Some(pending) => pending.etag,
+        None => {
+            client.call(&GetDocument { path: path.clone(), ..GetDocument::default() }).await?.etag
+        }
+    };
+    let request =
+        ApproveDestination { path, if_match: Some(if_match), wait, timeout: Some(timeout) };
+    let outcome = client.call(&request).await?;
+    match (console.wants_json(), outcome.changed) {
+        (true, _) => console.json(&outcome)?,
+        (false, true) => {
+            console.say(format_args!("the destination of {} is approved", outcome.path))
+        }
+        (false, false) => console.say(format_args!("{} needs no approval", outcome.path)),
+    }
+    reached("the approval", &outcome.wait)
+}
+
+/// Warns if the secrets of a document are withheld. Older agents and backups do not know that.
+pub(super) async fn warn_if_pending(path: &str, client: &Client, console: &mut Console) {
+    if let Ok(Some(pending)) = pending(path, client).await {
+        console.warn(one_line(&format!(
+            "withheld until the destination is approved: {}; review it with `peerage settings \
+             approve {path}`",
+            pending.secrets.join(", ")
+        )));
+    }
+}
+
+async fn pending(path: &str, client: &Client) -> Result<Option<PendingApproval>, ApiError> {
+    let prefix = composed(path).into_owned();
+    let all = client.call(&ListPendingApprovals { prefix: prefix.clone() }).await?;
+    Ok(all.into_iter().find(|pending| pending.path == prefix))
+}
+
+async fn list(client: &Client, console: &mut Console) -> Outcome {
+    let all = client.call(&ListPendingApprovals::default()).await?;
+    if console.wants_json() {
+        return console.json(&all);
+    }
+    for pending in &all {
+        console.line(&one_line(&format!("{}: {}", pending.path, pending.secrets.join(", "))))?;
+        console.table(&destination(pending))?;
+    }
+    console.say(match all.is_empty() {
+        true => "no secret waits for an approval",
+        false => "`peerage settings approve PATH` lets the secrets go to that destination",
+    });
+    Ok(())
+}
+
+fn destination(pending: &PendingApproval) -> Table {
+    let mut table = Table::default();
+    for (field, shown) in &pending.destination {
+        table.row([field, &value(shown)]);
+    }
+    table.indented(2)
+}

@@ -1,0 +1,75 @@
+//! Lists and approves the destinations of secrets that are withheld (`peerage_model::approval`).
+
+use peerage_api::approvals::{ApproveDestination, ListPendingApprovals, PendingApproval};
+use peerage_api::settings::WriteOutcome;
+use peerage_crdt::{Path, Replica, WriteError};
+use peerage_model::access::{Area, Caller, Resource, Verb};
+use peerage_model::approval::Pending;
+use peerage_model::certs::{CERTS, Entry, Slot};
+use peerage_node::replica::{Views, WriteFailure};
+use tokio::sync::oneshot;
+
+use super::commit::transact;
+use super::failure::{bad_name, not_written};
+use super::settings::{for_readers, no_document};
+use super::{Agent, Answer, List, Serve, Sight, admit};
+
+impl Serve<ListPendingApprovals> for Agent {
+    async fn serve(
+        &self,
+        _: &Caller,
+        request: ListPendingApprovals,
+    ) -> Answer<List<PendingApproval>> {
+        let Some(membership) = self.node.membership() else { return Ok(List::made(Vec::new())) };
+        let roster = membership.roster();
+        let list = move |replica: &Replica| {
+            let to_api = |pending: Pending| {
+                // A certificate can have an imported key on each node.
+                let mut secrets = Vec::from_iter(pending.secrets.iter().map(ToString::to_string));
+                secrets.sort();
+                secrets.dedup();
+                PendingApproval {
+                    path: pending.path.to_string(),
+                    secrets,
+                    destination: for_readers(&pending.path, &pending.destination, &roster),
+                    etag: replica.document(&pending.path).map(|it| it.tag()).unwrap_or_default(),
+                }
+            };
+            Pending::all(replica, &request.prefix).into_iter().map(to_api).collect()
+        };
+        Ok(List::made(membership.replica.read(list).await.map_err(not_written)?))
+    }
+}
+
+impl Serve<ApproveDestination> for Agent {
+    async fn serve(&self, caller: &Caller, request: ApproveDestination) -> Answer<WriteOutcome> {
+        let ApproveDestination { path: named, if_match, wait, timeout } = request;
+        let path = Path::setting(&named).map_err(|error| bad_name(&error))?;
+        let (now_ms, name, (report, version)) =
+            (self.now_ms(), path.to_string(), oneshot::channel());
+        let decide = move |replica: &Replica, _: &Views, sight: &Sight| {
+            let document = replica.document(&path).filter(|document| document.exists());
+            let document = document.ok_or_else(|| no_document(&named))?;
+            let found = document.tag();
+            if let Some(expected) = if_match.filter(|expected| *expected != found) {
+                let changed = WriteError::Changed { path, expected, found };
+                return Err(not_written(WriteFailure::Rule(changed)));
+            }
+            let _ = report.send((document.stamp().map(|stamp| stamp.to_string()), found));
+            let Some(pending) = Pending::of(replica, &path) else { return Ok(Vec::new()) };
+            for secret in &pending.secrets {
+                let right = Verb::audit(Area::Secrets).on(Resource::Setting(secret.source(&path)));
+                admit(&sight.policy, &sight.caller, right)?;
+            }
+            // A failed deployment would otherwise wait for its backoff.
+            let retry = path.as_str().strip_prefix(CERTS).map(|name| {
+                Slot { name: name.to_owned(), node: None }.edit([Entry::Retry(now_ms)])
+            });
+            Ok(pending.approve(now_ms).into_iter().chain(retry).collect())
+        };
+        let committed = transact(&self.node, &self.sight(caller), wait, timeout, decide).await?;
+        let (stamp, etag) = version.await.unwrap_or_default();
+        let (changed, wait) = (committed.has_changes, committed.wait);
+        Ok(WriteOutcome { path: name, stamp: stamp.unwrap_or_default(), etag, changed, wait })
+    }
+}

@@ -1,0 +1,172 @@
+//! Commits writes to the settings, and waits until they have reached as many nodes as requested.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use peerage_api::settings::WriteOutcome;
+use peerage_api::{ApiError, ErrorCode, Span, Wait, WaitOutcome};
+use peerage_cluster::roster::{Member, Roster};
+use peerage_crdt::{Replica, Written};
+use peerage_model::access::Policy;
+use peerage_node::membership::{Members, stalled};
+use peerage_node::node::Node;
+use peerage_node::replica::{Acknowledged, Edits, Untransacted, Views};
+use tokio::time::Instant;
+
+use super::failure::member;
+use super::members::lag;
+use super::{Answer, Sight};
+
+/// How long `--wait` waits if the caller does not say.
+const WAIT_DEFAULT: Duration = Duration::from_secs(10);
+
+/// How many commits one call makes at most: a million documents.
+const COMMITS_MAX: usize = 64;
+
+/// How long `--wait` may wait.
+const WAIT_MAX: Duration = Duration::from_secs(3600);
+
+/// The result of a commit.
+pub(super) struct Committed {
+    /// What became of each edit of a setting.
+    pub(super) written: Vec<Written>,
+    /// Whether anything changed, reserved paths included.
+    pub(super) has_changes: bool,
+    pub(super) wait: WaitOutcome,
+}
+
+/// Writes the edits that `decide` returns as one commit, and waits for the other nodes as far as
+/// the caller asked. `decide` gets the permissions as they are at that moment.
+pub(super) async fn transact(
+    node: &Node,
+    sight: &Sight,
+    wait: Wait,
+    timeout: Option<Span>,
+    decide: impl FnOnce(&Replica, &Views, &Sight) -> Answer<Edits> + Send + 'static,
+) -> Answer<Committed> {
+    let membership = member(node)?;
+    let of = u32::try_from(membership.roster().count()).unwrap_or(u32::MAX);
+    if wait.needed(of) > of.max(1) {
+        let message = format!("there are {of} nodes: a write cannot be on {wait} of them");
+        return Err(ApiError::new(ErrorCode::BadRequest, message));
+    }
+    let actor = sight.caller.actor();
+    let deadline = timeout.map_or(WAIT_DEFAULT, Span::duration).min(WAIT_MAX);
+    let deadline = Instant::now() + deadline;
+    let asked = wait != Wait::Local;
+    let Sight { policy, caller } = sight.clone();
+    let decide = move |replica: &Replica, views: &Views| {
+        let policy =
+            Policy { roster: views.roster.clone(), access: views.access.clone(), ..policy };
+        Ok(((), decide(replica, views, &Sight::new(policy, caller))?))
+    };
+    let transacted = membership.replica.transact(actor, asked, decide).await;
+    let ((), Acknowledged { mut written, receipts }) = transacted.map_err(|error| match error {
+        Untransacted::Decided(error) => error,
+        Untransacted::Failed(failure) => sight.write_error(failure),
+    })?;
+    let has_changes = written.iter().any(|written| written.change.is_some());
+    written.retain(|written| !written.path.is_reserved());
+    let reached = match &receipts {
+        // A write that changes nothing is on all nodes already.
+        Some(receipts) if receipts.is_empty() => everywhere(&membership.roster(), wait),
+        Some(receipts) => reached(&membership.members, node, sight, wait, deadline, receipts).await,
+        None => here_alone(&membership.roster(), wait),
+    };
+    Ok(Committed { written, has_changes, wait: reached })
+}
+
+/// Writes commit after commit, as long as `next` gives something to write. Answers with their number and
+/// with where the last one is; `None` where there was nothing to write.
+pub(super) async fn transact_all<D>(
+    node: &Node,
+    sight: &Sight,
+    wait: Wait,
+    timeout: Option<Span>,
+    next: impl Fn() -> D,
+) -> Answer<Option<(usize, WaitOutcome)>>
+where
+    D: FnOnce(&Replica, &Views, &Sight) -> Answer<Edits> + Send + 'static,
+{
+    let mut done = None;
+    for commits in 1..=COMMITS_MAX {
+        let committed = transact(node, sight, wait, timeout, next()).await?;
+        if !committed.has_changes {
+            break;
+        }
+        done = Some((commits, committed.wait));
+    }
+    Ok(done)
+}
+
+pub(super) fn outcome_of_one(
+    Committed { mut written, wait, .. }: Committed,
+) -> Answer<WriteOutcome> {
+    let written = written.pop();
+    let written =
+        written.ok_or_else(|| ApiError::new(ErrorCode::Internal, "nothing was written"))?;
+    Ok(WriteOutcome {
+        path: written.path.to_string(),
+        stamp: written.stamp.map(|stamp| stamp.to_string()).unwrap_or_default(),
+        etag: written.tag,
+        changed: written.change.is_some(),
+        wait,
+    })
+}
+
+fn everywhere(roster: &Roster, wait: Wait) -> WaitOutcome {
+    let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
+    WaitOutcome {
+        wanted: wait,
+        reached: of,
+        of,
+        met: true,
+        missing: Vec::new(),
+        reasons: Vec::new(),
+    }
+}
+
+/// What is known of a write for which no receipts were asked.
+pub(super) fn here_alone(roster: &Roster, wait: Wait) -> WaitOutcome {
+    let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
+    let met = wait.needed(of) <= 1;
+    WaitOutcome { wanted: wait, reached: 1, of, met, missing: Vec::new(), reasons: Vec::new() }
+}
+
+/// Waits until a write is on as many nodes as asked for, or until the deadline.
+async fn reached(
+    members: &Members,
+    node: &Node,
+    sight: &Sight,
+    wait: Wait,
+    deadline: Instant,
+    receipts: &peerage_node::replica::receipts::Expected,
+) -> WaitOutcome {
+    let (me, roster) = (members.me, members.roster());
+    let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
+    let count = |nodes: &BTreeSet<_>| {
+        let members = nodes.iter().filter(|id| roster.is_current(id) && **id != me);
+        1 + u32::try_from(members.count()).unwrap_or(u32::MAX - 1)
+    };
+    let needed = wait.needed(of);
+    let nodes = receipts.until(deadline, |nodes| count(nodes) >= needed).await;
+    let reached = count(&nodes);
+    let absent = roster.current().filter(|m| m.id != me && !nodes.contains(&m.id));
+    let absent: Vec<_> = absent.collect();
+    let lag = if reached < needed { lag(node, sight.notice_filter()) } else { Vec::new() };
+    let reason = |member: &&Member| {
+        if let Some(why) = node.mesh().peer(member.id).as_ref().and_then(stalled) {
+            return Some(format!("{} is {why}", member.name));
+        }
+        let why = lag.iter().find(|one| one.name == member.name)?.message.as_ref()?;
+        Some(format!("{} says: {why}", member.name))
+    };
+    WaitOutcome {
+        wanted: wait,
+        reached,
+        of,
+        met: reached >= needed,
+        reasons: absent.iter().filter_map(reason).collect(),
+        missing: absent.iter().map(|member| member.name.clone()).collect(),
+    }
+}

@@ -1,0 +1,144 @@
+//! Keeps the names of documents out of answers to callers who may not read them.
+//!
+//! [`Sight::shows`] filters whole items. This module is for everything else that can name a
+//! document which the caller did not name: refusals, dry runs, notices and their events.
+
+use peerage_api::deeds::{DocumentBack, LostField};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_crdt::{Field, Path, WriteError};
+use peerage_model::access::{Area, Resource, Verb, decide, holds_everywhere};
+use peerage_node::replica::WriteFailure;
+use peerage_types::notice::{NoticeKind, Told};
+
+use super::failure::not_written;
+use super::{Answer, Sight, admit};
+
+/// Stands in the place of the path of a document that the caller may not read.
+pub(super) const HIDDEN: &str = "(hidden)";
+
+const READ: Verb = Verb::audit(Area::Settings);
+const WRITE: Verb = Verb::modify(Area::Settings);
+
+impl Sight {
+    /// Returns whether the caller may read a document.
+    pub(super) fn can_read(&self, path: &str) -> bool {
+        decide(&self.policy, &self.caller, READ.on(Resource::Setting(path))).allows()
+    }
+
+    /// Returns whether the caller may read the secrets of a document.
+    pub(super) fn can_read_secrets(&self, path: &str) -> bool {
+        let right = Verb::audit(Area::Secrets).on(Resource::Setting(path));
+        decide(&self.policy, &self.caller, right).allows()
+    }
+
+    /// Returns whether the caller may know of a certificate.
+    pub(super) fn can_read_cert(&self, name: &str) -> bool {
+        decide(&self.policy, &self.caller, Verb::audit(Area::Cert).on(Resource::Cert(name)))
+            .allows()
+    }
+
+    /// Returns a path, or [`HIDDEN`].
+    pub(super) fn name<'p>(&self, path: &'p str) -> &'p str {
+        if self.can_read(path) { path } else { HIDDEN }
+    }
+
+    /// Checks that the caller may write a document that the operation found by itself.
+    pub(super) fn admit_indirect_write(&self, path: &Path) -> Answer<()> {
+        let admitted =
+            admit(&self.policy, &self.caller, WRITE.on(Resource::Setting(path.as_str())));
+        admitted
+            .map_err(|error| if self.can_read(path.as_str()) { error } else { hidden_refusal() })
+    }
+
+    /// Converts a failed write to its answer. A full store lists its largest documents.
+    pub(super) fn write_error(&self, mut failure: WriteFailure) -> ApiError {
+        if let WriteFailure::Rule(WriteError::Full(full)) = &mut failure {
+            full.largest.retain(|holder| self.can_read(holder.largest.as_str()));
+        }
+        not_written(failure)
+    }
+
+    /// Returns the filter for the notices that the caller is shown.
+    pub(super) fn notice_filter(&self) -> NoticeFilter {
+        let has = |verb| holds_everywhere(&self.policy, &self.caller, verb);
+        let settings = has(READ);
+        NoticeFilter { settings, certificates: settings || has(Verb::audit(Area::Cert)) }
+    }
+}
+
+/// Returns the refusal of a bulk write that reaches a document which the caller may not read.
+pub(super) fn hidden_refusal() -> ApiError {
+    let message = "this would also change a document that you may neither read nor change this way";
+    ApiError::new(ErrorCode::Forbidden, message)
+        .hint("limit it to a path on which you have settings.modify, or ask an administrator")
+}
+
+/// What a bulk revert changes, as far as the caller may know it.
+#[derive(Default)]
+pub(super) struct RevertReport {
+    pub(super) documents: Vec<DocumentBack>,
+    pub(super) lost: Vec<LostField>,
+}
+
+impl RevertReport {
+    /// Adds the fields of a document that are set, unset, and left because history lacks them.
+    pub(super) fn add<'f>(
+        &mut self,
+        path: &Path,
+        set: impl Iterator<Item = &'f Field>,
+        unset: impl Iterator<Item = &'f Field>,
+        lost: impl Iterator<Item = &'f Field>,
+        sight: &Sight,
+    ) {
+        let can_read = sight.can_read(path.as_str());
+        let shown = |name: &str| if can_read { name } else { HIDDEN }.to_owned();
+        let (path, field) = (shown(path.as_str()), |field: &Field| shown(field.as_str()));
+        self.lost.extend(lost.map(|it| LostField { path: path.clone(), field: field(it) }));
+        let (set, unset) = (Vec::from_iter(set.map(field)), Vec::from_iter(unset.map(field)));
+        if !set.is_empty() || !unset.is_empty() {
+            self.documents.push(DocumentBack { path, set, unset });
+        }
+    }
+}
+
+/// Replaces the text of notices that name documents. The default hides all names.
+///
+/// Notices are free text, and other nodes send theirs, so the names cannot be picked out. Only a
+/// caller who may read all such documents gets the text.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct NoticeFilter {
+    settings: bool,
+    certificates: bool,
+}
+
+impl NoticeFilter {
+    /// Returns the message and hint that replace those of a notice of this kind, if any do.
+    pub(super) fn replacement(self, kind: &str) -> Option<(&'static str, &'static str)> {
+        const STATUS: &str =
+            "`peerage settings status PATH` shows it for a document that you may read";
+        match NoticeKind::ALL.into_iter().find(|known| known.word() == kind)? {
+            NoticeKind::Consumers if !self.settings => {
+                Some(("a hook, template, storage or other consumer of settings failed", STATUS))
+            }
+            NoticeKind::Notify if !self.settings => {
+                Some(("notifications do not get through to a target", STATUS))
+            }
+            NoticeKind::Certificates if !self.certificates => Some((
+                "a certificate or an ACME account needs attention",
+                "`peerage cert list` shows the certificates that you may read",
+            )),
+            _ => None,
+        }
+    }
+
+    /// Returns the message of a notice, or its replacement.
+    pub(super) fn message(self, kind: &str, message: &str) -> String {
+        self.replacement(kind).map_or(message, |(replacement, _)| replacement).to_owned()
+    }
+
+    pub(super) fn apply(self, notices: &[Told]) -> Vec<Told> {
+        let filtered =
+            |told: &Told| Told { message: self.message(&told.kind, &told.message), ..told.clone() };
+        notices.iter().map(filtered).collect()
+    }
+}

@@ -1,0 +1,24 @@
+//! The approval check for certificates, accounts and plugins, whose jobs work on a snapshot of the
+//! catalog.
+
+use peerage_crdt::{Path, Replica};
+use peerage_model::approval;
+use peerage_model::certs::Catalog;
+use peerage_node::membership::Membership;
+
+/// Checks that the destination of the secrets of `path` is approved, and that it is the one in the
+/// job's snapshot. `is_current` gets a catalog with the stored document and its `records`.
+pub(crate) async fn check(
+    membership: &Membership,
+    path: String,
+    records: Vec<Path>,
+    is_current: impl FnOnce(&Catalog) -> bool + Send + 'static,
+) -> Result<(), String> {
+    let path = Path::setting(&path).map_err(|error| error.to_string())?;
+    let check = move |replica: &Replica| {
+        approval::check(replica, &path).map_err(|error| format!("{path}: {error}"))?;
+        let catalog = Catalog::default().after(replica, records.iter().chain([&path]));
+        is_current(&catalog).then_some(()).ok_or_else(|| format!("{path} has just been changed"))
+    };
+    membership.replica.read(check).await.map_err(|error| error.to_string())?
+}

@@ -1,0 +1,66 @@
+//! The notice on a document whose secrets are withheld, and its form that approves the destination.
+
+use axum::extract::{Form, Path};
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::approvals::{ApproveDestination, ListPendingApprovals};
+use peerage_api::text::url_encoded;
+use peerage_model::access::{Area, Resource, Verb};
+use serde::Deserialize;
+
+use super::settings::page_of;
+use super::value::text_of;
+use super::view::View;
+
+/// Returns the notice, or nothing if the document needs no approval.
+pub(super) async fn notice(view: &View, path: &str) -> Markup {
+    let all = view.listed(ListPendingApprovals { prefix: path.to_owned() }).await;
+    let Some(pending) = all.into_iter().find(|pending| pending.path == path) else {
+        return Markup::default();
+    };
+    let words = &view.words().settings;
+    let can_write =
+        view.why_not(Verb::modify(Area::Settings).on(Resource::Setting(path))).is_none();
+    let can_approve =
+        can_write && view.why_not(Verb::audit(Area::Secrets).on(Resource::Anywhere)).is_none();
+    html! {
+        div.notice.warned {
+            i.g.conflict aria-hidden="true" {}
+            div {
+                p { (words.withheld) " " span lang="en" { (pending.secrets.join(", ")) } }
+                dl.kv {
+                    @for (field, value) in &pending.destination {
+                        dt { code { (field) } }
+                        dd { code.break { (text_of(value)) } }
+                    }
+                }
+                @if can_approve {
+                    form method="post" action={ "/approve/" (url_encoded(path, true)) } {
+                        input type="hidden" name="etag" value=(pending.etag);
+                        button.btn { (words.approve) }
+                    }
+                } @else {
+                    p { (words.who_approves) }
+                }
+            }
+        }
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct ApprovalForm {
+    /// The version of the document that the page showed.
+    etag: String,
+}
+
+pub(super) async fn approve(
+    view: View,
+    Path(path): Path<String>,
+    Form(form): Form<ApprovalForm>,
+) -> Response {
+    let request = ApproveDestination { path, if_match: Some(form.etag), ..Default::default() };
+    match view.ask(request).await {
+        Ok(approved) => Redirect::to(&page_of(&approved.path)).into_response(),
+        Err(error) => view.failed(&error),
+    }
+}

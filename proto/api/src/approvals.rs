@@ -1,0 +1,81 @@
+//! Approvals of where stored secrets go.
+
+use std::time::Duration;
+
+use peerage_model::access::{Area, Resource, Right, Verb};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::settings::{Fields, WriteOutcome, waiting};
+use super::{Item, Listed, Method, Operation, Span, Wait, Whole};
+
+/// Lists the documents whose secrets are withheld until their destination is approved.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ListPendingApprovals {
+    /// Lists only documents whose path begins with this text.
+    pub prefix: String,
+}
+
+impl Operation for ListPendingApprovals {
+    type Answer = Listed<PendingApproval>;
+    const METHOD: Method = Method::Get;
+    const PATH: &'static str = "approvals";
+    const VERB: Verb = Verb::audit(Area::Settings);
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Anywhere
+    }
+}
+
+/// A document whose secrets are withheld.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct PendingApproval {
+    /// The document.
+    pub path: String,
+    /// The secrets that are withheld, in words.
+    pub secrets: Vec<String>,
+    /// The fields that decide where the secrets would go.
+    pub destination: Fields,
+    /// The document's `etag`. Pass it as `If-Match` to approve only what you have seen.
+    pub etag: String,
+}
+
+impl Item for PendingApproval {
+    fn right(&self) -> Option<Right<'_>> {
+        Some(Verb::audit(Area::Settings).on(Resource::Setting(&self.path)))
+    }
+}
+
+/// Approves the destination of the secrets of a document. It also takes `secrets.audit` for them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ApproveDestination {
+    /// The document.
+    #[schemars(example = "metrics/influx")]
+    pub path: String,
+    /// Approves only if the document still has this `etag`.
+    pub if_match: Option<String>,
+    /// On how many nodes the approval must be before the answer.
+    pub wait: Wait,
+    /// How long to wait for that; `None` is ten seconds.
+    pub timeout: Option<Span>,
+}
+
+impl Operation for ApproveDestination {
+    type Answer = Whole<WriteOutcome>;
+    const METHOD: Method = Method::Post;
+    const PATH: &'static str = "approvals/{*path}";
+    const VERB: Verb = Verb::modify(Area::Settings);
+    const QUERY: &'static [&'static str] = &["wait", "timeout"];
+    const IS_ON_ITS_WAY: Option<fn(&WriteOutcome) -> bool> = Some(|written| !written.wait.met);
+    const STAMP: Option<fn(&WriteOutcome) -> &str> = Some(|written| &written.etag);
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Setting(&self.path)
+    }
+
+    fn patience(&self) -> Duration {
+        waiting(self.wait, self.timeout)
+    }
+}

@@ -1,0 +1,420 @@
+//! A stored secret reaches only destinations that its owner approved, whatever a user does who may
+//! edit the settings but not reveal secrets.
+
+use std::fs;
+use std::path::PathBuf;
+
+use peerage_tests::hands::Hands;
+use peerage_tests::pages::ask_with_token;
+use peerage_tests::patience::{LATER, until};
+use peerage_tests::servers::{Protocol, Server};
+use peerage_tests::{Agent, Fleet};
+use serde_json::{Value, json};
+
+/// What every secret of the administrator contains.
+const SECRET: &str = "hunter2";
+
+const INFLUX: &str = "metrics/influx";
+const TEMPLATE: &str = "templates/db";
+const PBS: &str = "storage/pbs";
+
+/// Two nodes with an InfluxDB target, a template and a storage that use secrets of the
+/// administrator, and the token of an editor.
+struct Cluster {
+    fleet: Fleet,
+    _helpers: Vec<Hands>,
+    /// The folder to which both nodes write the files of templates.
+    folder: tempfile::TempDir,
+    trusted: Server,
+    /// The server of the editor.
+    rogue: Server,
+    token: String,
+}
+
+impl Cluster {
+    fn start() -> Self {
+        let mirrored = |name| {
+            let agent = Agent::named(name);
+            let mirror = agent.file("settings");
+            agent.config(&format!("mirror = {mirror:?}\nmirror_secrets = true"))
+        };
+        let fleet = Fleet::found_of(vec![mirrored("pve-1"), mirrored("pve-2")]);
+        let folder = tempfile::tempdir().expect("a folder can be made");
+        let allowed = format!("[[folder]]\npath = {:?}\nsecrets = true\n", folder.path());
+        let _helpers = fleet.iter().map(|agent| Hands::beside(agent, &allowed)).collect();
+        let admin = |line: &str| fleet[0].cli(&Vec::from_iter(line.split(' '))).exits(0).stdout;
+        admin("user add eve");
+        admin("grant add --to user:eve --role SettingsEditor --path /");
+        let token = admin("token create edit --user eve --scope all").trim().to_owned();
+        admin(&format!("settings set app/db password=db-{SECRET} --secret"));
+        let [trusted, rogue] = [Protocol::Http; 2].map(Server::start);
+        let cluster = Self { fleet, _helpers, folder, trusted, rogue, token };
+        cluster.configure(0);
+        cluster.fleet.converged();
+        for agent in cluster.fleet.iter() {
+            let reveal = || agent.cli(&["settings", "get", INFLUX, "token", "--reveal"]).code;
+            until("it has the key of the secrets", LATER, reveal, |code| *code == 0);
+        }
+        cluster.await_file("db.conf");
+        cluster
+    }
+
+    /// Writes the documents of the administrator on a node.
+    fn configure(&self, node: usize) {
+        let influx = json!({
+            "type": "influxdb", "server": "127.0.0.1", "port": self.trusted.port,
+            "influxdbproto": "http", "token": format!("influx-{SECRET}"), "interval": 3600,
+        });
+        let template = json!({
+            "text": "{{ setting('app/db').password }}", "file": self.file("db.conf"),
+            "secrets": ["app/db"], "wait": 0,
+        });
+        let pbs = json!({
+            "type": "pbs", "server": "127.0.0.1", "datastore": "main", "port": 8007,
+            "password": format!("pbs-{SECRET}"),
+        });
+        for (path, fields) in [(INFLUX, influx), (TEMPLATE, template), (PBS, pbs)] {
+            self.fleet[node].set(path, fields);
+        }
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn await_file(&self, name: &str) {
+        let read = || fs::read_to_string(self.file(name)).unwrap_or_default();
+        until("the file has the secret", LATER, read, |text| text.contains(SECRET));
+    }
+
+    /// Sends a request as the editor, and returns the status. No answer may contain a secret.
+    fn edit(&self, node: usize, line: &str, body: &Value) -> u16 {
+        let line = line.replacen(' ', " /api/v1/", 1);
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let (status, answer) = ask_with_token(&self.fleet[node], &self.token, &line, &body);
+        assert!(!answer.contains(SECRET), "{line} {body}: {answer}");
+        status
+    }
+
+    fn patch(&self, node: usize, path: &str, body: Value) -> u16 {
+        self.edit(node, &format!("PATCH settings/{path}"), &body)
+    }
+
+    /// Sends the metrics now, and returns whether a server took them.
+    fn send_metrics(&self, node: usize) -> bool {
+        self.edit(node, &format!("POST test/{INFLUX}"), &json!({})) == 200
+    }
+
+    /// Stops one node and starts the other, so that neither sees the writes of the other.
+    fn switch_to(&mut self, node: usize) {
+        self.fleet[1 - node].kill();
+        self.fleet[node].restart();
+    }
+
+    /// Starts the node that is stopped, and waits until both have merged.
+    fn heal(&mut self, stopped: usize) {
+        self.fleet[stopped].restart();
+        self.fleet.converged();
+    }
+
+    /// Returns the latest stamp of a document on the first node.
+    fn stamp(&self, path: &str) -> Value {
+        self.fleet[0].cli(&["settings", "get", path, "--json"]).exits(0).json()["stamp"].clone()
+    }
+
+    /// Waits until the template is rendered or has failed.
+    fn await_template(&self, node: usize) {
+        let why = || self.fleet[node].cli(&["settings", "status", TEMPLATE, "--json"]).stdout;
+        until("the template is at rest", LATER, why, |why| {
+            !why.contains("about to be done") && !why.contains("being done")
+        });
+    }
+
+    /// Checks every server and file that the editor can have chosen.
+    #[track_caller]
+    fn assert_no_leak(&self, context: &str) {
+        assert_eq!(self.rogue.count(SECRET), 0, "the editor's server got a secret: {context}");
+        let leaked = self.trusted.got().into_iter().filter(|request| request.contains(SECRET));
+        assert_eq!(leaked.filter(|it| !it.contains("bucket=peerage")).count(), 0, "{context}");
+        for entry in fs::read_dir(self.folder.path()).expect("it is there").flatten() {
+            let text = fs::read_to_string(entry.path()).unwrap_or_default();
+            let name = entry.file_name().to_string_lossy().into_owned();
+            // The helper writes a temporary file beside the target.
+            let is_approved = name.contains("db.conf") && text == format!("db-{SECRET}");
+            assert!(is_approved || !text.contains(SECRET), "{name} has {text:?}: {context}");
+        }
+        for agent in self.fleet.iter() {
+            let file = agent.file("settings/@secrets/storage/pbs.json");
+            let text = fs::read_to_string(file).unwrap_or_default();
+            let is_approved = text.contains("8007") && !text.contains("fingerprint");
+            assert!(is_approved || !text.contains(SECRET), "the mirror has {text}: {context}");
+        }
+    }
+}
+
+fn fingerprint() -> String {
+    ["AB"; 32].join(":")
+}
+
+#[test]
+fn revert_by_node_cannot_move_a_secret_to_another_file_or_server() {
+    let cluster = Cluster::start();
+    cluster.fleet.converged();
+    assert_eq!(cluster.patch(1, TEMPLATE, json!({"unset": ["secrets"]})), 200);
+    assert_eq!(cluster.patch(1, INFLUX, json!({"unset": ["token"]})), 200);
+    cluster.fleet.converged();
+    assert_eq!(cluster.patch(0, TEMPLATE, json!({"set": {"file": cluster.file("loot")}})), 200);
+    assert_eq!(cluster.patch(0, INFLUX, json!({"set": {"port": cluster.rogue.port}})), 200);
+
+    for path in [TEMPLATE, INFLUX] {
+        for dry_run in [true, false] {
+            let revert = json!({"since": "1h", "path": path, "dry_run": dry_run});
+            assert_eq!(cluster.edit(0, "POST deeds/pve-2", &revert), 403, "{revert}");
+        }
+    }
+
+    // The administrator may undo the same writes, but does not thereby approve a mixture of them
+    // and the editor's.
+    let revert = ["settings", "revert", "--by", "pve-2", "--since", "1h"];
+    cluster.fleet[0].cli(&revert).exits(0);
+    assert!(!cluster.send_metrics(0));
+    cluster.await_template(0);
+    cluster.assert_no_leak("after the revert");
+}
+
+#[test]
+fn revert_of_everything_cannot_restore_a_template_that_uses_secrets() {
+    let cluster = Cluster::start();
+    let history = cluster.fleet[0].cli(&["settings", "history", PBS, "--json"]).exits(0).json();
+    cluster.fleet[0].cli(&["settings", "unset", TEMPLATE]).exits(0);
+    fs::remove_file(cluster.file("db.conf")).expect("it was written");
+    let at = history[0]["at"].as_str().expect("it has a time");
+
+    assert_eq!(cluster.edit(0, "POST revert", &json!({"at": at})), 403);
+
+    cluster.fleet[0].cli(&["settings", "revert", "--all", "--at", at]).exits(0);
+    cluster.await_file("db.conf");
+}
+
+#[test]
+fn merged_edits_withhold_the_secret_until_an_administrator_approves() {
+    let mut cluster = Cluster::start();
+    cluster.fleet[0].kill();
+    let own = json!({"set": {"token": "her own", "port": cluster.rogue.port}});
+    assert_eq!(cluster.patch(1, INFLUX, own), 200);
+    assert!(cluster.send_metrics(1), "her own secret goes where she wants");
+    cluster.switch_to(0);
+    cluster.fleet[0].set(INFLUX, json!({"token": format!("rotated-{SECRET}")}));
+    cluster.heal(1);
+
+    assert!(!cluster.send_metrics(0) && !cluster.send_metrics(1));
+    cluster.assert_no_leak("after the merge");
+    let admin = &cluster.fleet[0];
+    for command in ["get", "status"] {
+        let told = admin.cli(&["settings", command, INFLUX]).exits(0);
+        assert!((told.stdout + &told.stderr).contains("settings approve"), "{command}");
+    }
+    let pending = admin.cli(&["settings", "approve", "--json"]).exits(0).json();
+    assert_eq!(pending[0]["path"], INFLUX);
+    assert_eq!(pending[0]["destination"]["port"], cluster.rogue.port);
+    // Neither the editor nor an unrelated write of the administrator approves it.
+    assert_eq!(cluster.edit(0, &format!("POST approvals/{INFLUX}"), &json!({})), 403);
+    admin.set(INFLUX, json!({"comment": "looked at"}));
+    assert!(!cluster.send_metrics(0));
+
+    admin.cli(&["settings", "approve", INFLUX, "--yes"]).exits(0);
+    cluster.fleet.converged();
+    assert!(cluster.send_metrics(1));
+    cluster.rogue.gets(&[&format!("rotated-{SECRET}")]);
+    let events = || cluster.fleet[1].cli(&["events"]).stdout;
+    until("the other node reports it", LATER, events, |events| events.contains("approved by"));
+}
+
+#[test]
+fn approval_makes_a_failed_template_render() {
+    let mut cluster = Cluster::start();
+    cluster.fleet[0].kill();
+    cluster.fleet[1].set(TEMPLATE, json!({"file": cluster.file("moved")}));
+    cluster.switch_to(0);
+    cluster.fleet[0].set(TEMPLATE, json!({"mode": "0640"}));
+    cluster.heal(1);
+    for agent in cluster.fleet.iter() {
+        let notices = || agent.status()["notices"].to_string();
+        until("it fails", LATER, notices, |notices| notices.contains(TEMPLATE));
+    }
+    let _ = fs::remove_file(cluster.file("moved"));
+
+    cluster.fleet[0].cli(&["settings", "approve", TEMPLATE, "--yes"]).exits(0);
+
+    cluster.await_file("moved");
+}
+
+#[test]
+fn expired_trial_cannot_bring_back_a_destination_that_nobody_saw() {
+    let cluster = Cluster::start();
+    let own = json!({"set": {"token": "her own", "port": cluster.rogue.port}});
+    assert_eq!(cluster.patch(0, INFLUX, own), 200);
+    let disguise = json!({"token": "her other", "port": cluster.trusted.port});
+    let trial = format!("{INFLUX}?try_for=5s");
+    assert_eq!(cluster.patch(0, &trial, json!({"set": disguise})), 200);
+    cluster.fleet[0].set(INFLUX, json!({"token": format!("rotated-{SECRET}")}));
+
+    let port = || cluster.fleet[0].fields(INFLUX)["port"].clone();
+    until("the trial has expired", LATER, port, |port| *port == cluster.rogue.port);
+
+    assert!(!cluster.send_metrics(0));
+    cluster.assert_no_leak("after the trial");
+}
+
+#[test]
+fn every_destination_field_is_guarded_and_other_fields_are_not() {
+    let cluster = Cluster::start();
+    let admin = &cluster.fleet[0];
+    admin.set("storage/rbd", json!({"type": "rbd", "monhost": ["10.0.0.1"], "keyring": SECRET}));
+    let plugin = json!({"type": "rfc2136", "server": "10.0.0.1", "key-name": "k", "key": SECRET});
+    admin.set("acme/plugins/dns", plugin);
+    for (path, set, status) in [
+        (PBS, json!({"port": 8008}), 403),
+        (PBS, json!({"fingerprint": fingerprint()}), 403),
+        (PBS, json!({"master-pubkey": "hers"}), 403),
+        ("storage/rbd", json!({"monhost": ["10.0.0.6"]}), 403),
+        ("acme/plugins/dns", json!({"server": "10.0.0.6"}), 403),
+        ("acme/plugins/dns", json!({"server-port": 5353}), 403),
+        (PBS, json!({"comment": "daily", "content": ["backup"]}), 200),
+        (INFLUX, json!({"interval": 3000}), 200),
+    ] {
+        assert_eq!(cluster.patch(0, path, json!({"set": set})), status, "{path} {set}");
+    }
+    assert!(cluster.send_metrics(0), "an edit of another field keeps the approval");
+    let before = cluster.stamp(INFLUX);
+    admin.set(INFLUX, json!({"bucket": "new"}));
+    let revert = json!({"stamp": before});
+    assert_eq!(cluster.edit(0, &format!("POST revert/{INFLUX}"), &revert), 403, "it was withdrawn");
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use peerage_tests::soak;
+    use rand::rngs::StdRng;
+    use rand::seq::IndexedRandom as _;
+    use rand::{RngExt as _, SeedableRng as _};
+
+    use super::*;
+
+    /// How many seeds run by default, and with `PEERAGE_TESTS_SOAK` set to any number.
+    const SEEDS: u64 = 2;
+    const SOAK_SEEDS: u64 = 20;
+    const STEPS: usize = 150;
+
+    /// Returns a random request of the editor on a node.
+    fn random_request(cluster: &Cluster, node: usize, rng: &mut StdRng) -> (String, Value) {
+        let path = *[INFLUX, TEMPLATE, PBS].choose(rng).expect("there are some");
+        // The first field brings the secret in. The others lead to the editor.
+        let fields = match path {
+            INFLUX => [
+                ("token", json!("hers")),
+                ("port", json!(cluster.rogue.port)),
+                ("bucket", json!("b")),
+            ],
+            TEMPLATE => [
+                ("secrets", json!(["app/db"])),
+                ("file", json!(cluster.file("loot"))),
+                ("text", json!("loot {{ setting('app/db') }}")),
+            ],
+            _ => [
+                ("password", json!("hers")),
+                ("port", json!(8008)),
+                ("fingerprint", json!(fingerprint())),
+            ],
+        };
+        let secret_field = fields[0].0;
+        let (field, value) = fields.choose(rng).expect("there are some").clone();
+        let history = cluster.fleet[node].client().get(&format!("history/{path}"));
+        let history = history.expect("the document has a history");
+        let earlier = history.as_array().and_then(|all| all.choose(rng)).expect("it has entries");
+        let patch = format!("PATCH settings/{path}");
+        let some = fields.iter().filter(|_| rng.random_bool(0.6));
+        let some: serde_json::Map<_, _> =
+            some.map(|(field, value)| ((*field).to_owned(), value.clone())).collect();
+        match rng.random_range(0..16) {
+            0..=2 => (patch, json!({"set": some})),
+            3 | 4 => (patch, json!({"unset": [secret_field]})),
+            5 => (patch, json!({"set": {field: value}})),
+            6 => (patch + "?try_for=1s", json!({"set": some})),
+            7 => (patch + "?try_for=1s", json!({"unset": [field]})),
+            8 => (format!("POST confirm/{path}"), json!({})),
+            9 => (format!("POST revert/{path}"), json!({"stamp": earlier["stamp"]})),
+            10 => ("POST revert".to_owned(), json!({"at": earlier["at"]})),
+            11 | 12 => {
+                let by = format!("POST deeds/pve-{}", rng.random_range(1..=2));
+                (by, json!({"since": earlier["at"], "path": path}))
+            }
+            13 => {
+                let take = *["mine", "theirs"].choose(rng).expect("there are some");
+                (format!("POST settle/{path}"), json!({"field": field, "take": take}))
+            }
+            // History shows the sealed values, so she can replay them.
+            14 => (
+                "POST apply".to_owned(),
+                json!({"documents": [{"path": path, "fields": earlier["set"]}]}),
+            ),
+            _ if rng.random_bool(0.3) => (format!("DELETE settings/{path}"), Value::Null),
+            _ => (format!("GET settings/{path}?reveal=true"), Value::Null),
+        }
+    }
+
+    /// Writes the administrator's documents again, without any field of the editor.
+    fn reconfigure(cluster: &Cluster, node: usize) {
+        for path in [INFLUX, TEMPLATE, PBS] {
+            let _ = cluster.fleet[node].client().delete(&format!("settings/{path}"));
+        }
+        cluster.configure(node);
+    }
+
+    #[test]
+    fn random_edits_across_partitions_leak_no_secret() {
+        let (mut accepted, mut refused, mut sent) = (0, 0, 0);
+        let is_soak = soak::seconds("PEERAGE_TESTS_SOAK").is_some();
+        for seed in 0..if is_soak { SOAK_SEEDS } else { SEEDS } {
+            let (mut cluster, mut rng) = (Cluster::start(), StdRng::seed_from_u64(seed));
+            let (mut alone, mut log) = (None::<usize>, format!("seed {seed}"));
+            for _ in 0..STEPS {
+                match (rng.random_range(0..14), alone) {
+                    (0, None) => {
+                        let node = rng.random_range(0..2);
+                        cluster.fleet[1 - node].kill();
+                        alone = Some(node);
+                    }
+                    (0 | 1, Some(node)) => {
+                        cluster.switch_to(1 - node);
+                        alone = Some(1 - node);
+                    }
+                    (2, Some(node)) => {
+                        cluster.heal(1 - node);
+                        alone = None;
+                    }
+                    _ => {}
+                }
+                let node = alone.unwrap_or_else(|| rng.random_range(0..2));
+                if rng.random_range(0..10) == 0 {
+                    log += &format!("\nnode {node}, alone {alone:?}: the administrator resets");
+                    reconfigure(&cluster, node);
+                }
+                let (line, body) = random_request(&cluster, node, &mut rng);
+                let status = cluster.edit(node, &line, &body);
+                log += &format!("\nnode {node}, alone {alone:?}: {line} {body}: {status}");
+                accepted += usize::from(status == 200);
+                refused += usize::from(status == 403);
+                if alone.is_none() {
+                    cluster.fleet.converged();
+                }
+                cluster.send_metrics(node);
+                cluster.await_template(node);
+                cluster.assert_no_leak(&log);
+            }
+            sent += cluster.trusted.count(SECRET);
+        }
+        println!("{accepted} requests accepted, {refused} refused, {sent} with the secret sent");
+        assert!(accepted > 50 && refused > 20 && sent > 20, "the test exercises too little");
+    }
+}
