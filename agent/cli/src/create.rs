@@ -24,7 +24,10 @@ pub(super) async fn create(args: CreateArgs, client: &Client, console: &mut Cons
     let (datacenter, node) = (&created.datacenter.name, &created.node.name);
     console.say(format_args!("founded {datacenter}, with {node} as its first node"));
     console.say(match request.private {
-        true => "users other than root and the group peerage see only `status` and `members`",
+        true => {
+            "users other than root and the group peerage see only the state of the nodes, such as \
+             `status` and `members`"
+        }
         false => {
             "every user of its hosts can read all settings, users and sessions, but no secrets; \
              `peerage grant remove default:others` ends that"

@@ -79,7 +79,7 @@ async fn who_may_not_write_a_document_takes_nothing_of_it_back() {
     let take_back =
         async |body: &str| honest.ask_with("POST /api/v1/deeds/pve-2", &eddy, body).await;
     let refused = take_back(r#"{"since": "1h"}"#).await;
-    assert!(refused.status == 403 && refused.body.contains("/settings/dns/lan"), "{refused:?}");
+    assert!(refused.status == 403 && !refused.body.contains("dns/lan"), "{refused:?}");
     let done = take_back(r#"{"since": "1h", "path": "evil"}"#).await;
     assert_eq!(done.status, 200, "{done:?}");
     assert_eq!(all(&done.json()["documents"], "path"), ["evil/plan"]);

@@ -284,3 +284,38 @@ async fn restore_keeps_approvals_and_private_permissions() {
     let grants = new.do_it("grant list").await.out;
     assert!(grants.contains("StatusViewer") && !grants.contains("default:others"), "{grants}");
 }
+
+#[tokio::test]
+async fn applying_an_export_does_not_approve_the_owner_that_an_editor_planted() {
+    let agent = Agent::founder().await;
+    agent.do_it("settings set templates/db text=x file=/db.conf secrets=app/db").await;
+    let (export, eve) =
+        (agent.do_it("settings export").await.out, eve(&agent, "SettingsEditor").await);
+    let plant = r#"{"unset": ["secrets"], "set": {"owner": "nobody"}}"#;
+    assert_eq!(
+        agent.ask_with("PATCH /api/v1/settings/templates/db", &eve, plant).await.status,
+        200
+    );
+
+    let applied = agent.run_with("settings apply -f -", &export, Default::default()).await;
+
+    assert!(applied.err.contains("settings approve templates/db"), "{applied:?}");
+    assert!(!agent.do_it("settings unset templates/db owner").await.err.contains("approve"));
+
+    // A template that never had secrets can be an editor's draft.
+    let draft = r#"{"set": {"text": "y", "file": "/web.conf"}}"#;
+    agent.ask_with("PATCH /api/v1/settings/templates/web", &eve, draft).await;
+    agent.do_it("settings set templates/web secrets=app/db").await;
+    assert_eq!(agent.do_it("settings approve --json").await.json(), json!([]));
+}
+
+#[tokio::test]
+async fn notification_target_reports_a_withheld_secret_before_anything_is_sent() {
+    let agent = Agent::founder().await;
+    agent.do_it("settings set notify/phone type=gotify server=http://127.0.0.1:1 token=x").await;
+    write_unchecked(&agent, "notify/phone", "server", json!("http://127.0.0.1:2")).await;
+    let notices = || agent.node.notices().board().borrow().standing().count();
+    super::until("a notice is raised", || notices() == 1).await;
+    agent.do_it("settings approve notify/phone --yes").await;
+    super::until("the notice ends", || notices() == 0).await;
+}

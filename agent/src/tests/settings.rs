@@ -180,7 +180,7 @@ async fn what_a_caller_may_not_remove_is_not_pruned_either() {
     let bearer = agent.bearer("t", "ada", "SettingsEditor@/settings").await;
     for line in ["POST /api/v1/apply?prune=storages", "POST /api/v1/apply?prune=storages&dry_run"] {
         let refused = agent.ask_with(line, &bearer, r#"{"documents": []}"#).await;
-        assert!(refused.status == 403 && refused.body.contains("storages/b"), "{refused:?}");
+        assert!(refused.status == 403 && !refused.body.contains("storages/b"), "{refused:?}");
     }
     assert_eq!(agent.do_it("settings list --json").await.json().as_array().unwrap().len(), 2);
 }

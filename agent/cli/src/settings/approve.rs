@@ -37,6 +37,9 @@ pub(super) async fn approve(args: ApproveArgs, client: &Client, console: &mut Co
             return Err(ApiError::new(ErrorCode::Refused, "nothing was approved").into());
         }
     }
+    if let Some(pending) = pending.as_ref().filter(|_| yes && !console.wants_json()) {
+        console.table(&destination(pending))?;
+    }
     // A destination that changed after it was looked up here must not be approved unseen.
     let if_match = match pending {
         Some(pending) => pending.etag,
@@ -60,12 +63,21 @@ pub(super) async fn approve(args: ApproveArgs, client: &Client, console: &mut Co
 /// Warns if the secrets of a document are withheld. Older agents and backups do not know that.
 pub(super) async fn warn_if_pending(path: &str, client: &Client, console: &mut Console) {
     if let Ok(Some(pending)) = pending(path, client).await {
-        console.warn(one_line(&format!(
-            "withheld until the destination is approved: {}; review it with `peerage settings \
-             approve {path}`",
-            pending.secrets.join(", ")
-        )));
+        warn(&pending, console);
     }
+}
+
+/// Warns of every document whose secrets are withheld, after a write to many documents.
+pub(super) async fn warn_of_all_pending(client: &Client, console: &mut Console) {
+    let all = client.call(&ListPendingApprovals::default()).await.unwrap_or_default();
+    all.iter().for_each(|pending| warn(pending, console));
+}
+
+fn warn(PendingApproval { path, secrets, .. }: &PendingApproval, console: &mut Console) {
+    console.warn(one_line(&format!(
+        "{path} does not get {} until its destination is approved: `peerage settings approve {path}`",
+        secrets.join(" or ")
+    )));
 }
 
 async fn pending(path: &str, client: &Client) -> Result<Option<PendingApproval>, ApiError> {

@@ -57,6 +57,7 @@ pub(super) async fn take_back(
     if taken.dry_run {
         return Ok(());
     }
+    super::approve::warn_of_all_pending(client, console).await;
     reached("what was taken back", &taken.wait)?;
     match taken.lost.len() {
         0 => Ok(()),

@@ -85,6 +85,9 @@ pub(super) async fn apply(args: ApplyArgs, client: &Client, console: &mut Consol
         });
     }
     let Some(applied) = all else { return Ok(()) };
+    if !dry_run {
+        super::approve::warn_of_all_pending(client, console).await;
+    }
     if console.wants_json() {
         console.json(&applied)?;
     } else {

@@ -28,7 +28,11 @@ pub(super) async fn go_back(
             false => format!("{all} as before"),
         });
     }
-    if went.dry_run { Ok(()) } else { reached("what is as before", &went.wait) }
+    if went.dry_run {
+        return Ok(());
+    }
+    super::approve::warn_of_all_pending(client, console).await;
+    reached("what is as before", &went.wait)
 }
 
 /// Checks the signatures of the history on the node that is asked.

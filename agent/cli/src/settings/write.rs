@@ -379,6 +379,9 @@ where
     } else {
         console.say(told(&outcome));
     }
+    if outcome.changed {
+        super::approve::warn_if_pending(&outcome.path, client, console).await;
+    }
     Ok(outcome)
 }
 

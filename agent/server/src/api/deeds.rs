@@ -248,7 +248,7 @@ impl Back {
             report.add(path, set.keys(), unset.iter(), lost.iter(), sight);
             edits.push((path.clone(), Edit { set, unset, ..Edit::default() }));
         }
-        secrets::check_revert(replica, edits, self.options(sight))?;
+        secrets::check_revert(replica, edits, WriteOptions::revert(sight))?;
         let roster = &sight.policy.roster;
         let admitted = deeds.changes(replica).filter(|change| is_admission(change));
         let admitted = admitted.filter_map(|change| record::<NodeId>(change, "@member/"));
@@ -285,11 +285,7 @@ impl Back {
         let mut settings = deeds.edits(replica, self.below.as_ref(), edits.len());
         approval::fit_commit(&mut settings, edits.len());
         settings.iter().try_for_each(|(path, _)| sight.admit_indirect_write(path))?;
-        edits.extend(secrets::protect(replica, settings, self.options(sight))?);
+        edits.extend(secrets::protect(replica, settings, WriteOptions::revert(sight))?);
         Ok(edits)
-    }
-
-    fn options<'s>(&self, sight: &'s Sight) -> WriteOptions<'s> {
-        WriteOptions { reverted_node: Some(self.id), ..WriteOptions::new(sight) }
     }
 }

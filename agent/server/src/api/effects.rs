@@ -105,11 +105,13 @@ impl Agent {
             member(&self.node)?.replica.read(look).await.map_err(not_written)?;
         let mut uses = self.programs.uses(path, stamp, exists);
         // Consumers notice it only when they next need the secret.
-        uses.extend(approved.err().map(|error| Use {
+        let why = approved.err().map(|error| error.to_string());
+        let why = why.filter(|why| uses.iter().all(|one| one.why.as_ref() != Some(why)));
+        uses.extend(why.map(|why| Use {
             by: "secrets".to_owned(),
             at: "their destination".to_owned(),
             stamp: None,
-            why: Some(error.to_string()),
+            why: Some(why),
         }));
         Ok(Effect {
             name: self.node.name(),

@@ -20,7 +20,7 @@ use super::commit::{here_alone, transact_all};
 use super::deeds::below;
 use super::failure::{member, not_written};
 use super::redaction::RevertReport;
-use super::write_options::{Returns, WriteOptions};
+use super::write_options::WriteOptions;
 use super::{Agent, Answer, Serve, Sight, fitting, secrets};
 
 /// How many changes are named that do not prove what they say.
@@ -56,7 +56,7 @@ async fn go_back(agent: &Agent, caller: &Caller, request: RevertSettings) -> Ans
             report.add(path, set, unset, unknown.into_iter(), &viewer);
             edits.extend(edit.map(|edit| (path.clone(), edit)));
         }
-        secrets::check_revert(replica, edits, WriteOptions::new(&viewer))?;
+        secrets::check_revert(replica, edits, WriteOptions::revert(&viewer))?;
         Ok::<_, ApiError>(report)
     });
     let RevertReport { documents, lost } = look.await.map_err(not_written)??;
@@ -70,7 +70,7 @@ async fn go_back(agent: &Agent, caller: &Caller, request: RevertSettings) -> Ans
         move |replica: &Replica, _: &Views, sight: &Sight| {
             let edits = back.edits(replica);
             edits.iter().try_for_each(|(path, _)| sight.admit_indirect_write(path))?;
-            let options = WriteOptions { returns: Returns::Whole, ..WriteOptions::new(sight) };
+            let options = WriteOptions::revert(sight);
             match back.below {
                 // What lies elsewhere may refer to it.
                 Some(_) => fitting::fitted(replica, edits, options),

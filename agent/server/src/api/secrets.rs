@@ -17,7 +17,7 @@ use peerage_types::sealing::is_sealed;
 use serde_json::{Value, json};
 
 use super::failure::not_written;
-use super::write_options::WriteOptions;
+use super::write_options::{Returns, WriteOptions};
 use super::{Agent, Answer, List, Serve, Sight, admit};
 
 /// How many nodes are named that have a key.
@@ -98,7 +98,7 @@ fn is_secret(path: &Path, document: Option<&Document>, field: &Field, are_any: b
 /// # Errors
 /// The caller would redirect a secret that it may not read, or gives one that does not decrypt.
 pub(super) fn protect(replica: &Replica, mut edits: Edits, options: WriteOptions) -> Answer<Edits> {
-    let WriteOptions { sight, all_secret: are_secret, reverted_node, .. } = options;
+    let WriteOptions { sight, all_secret: are_secret, returns } = options;
     let (roster, mut supplied) = (&*sight.policy.roster, BTreeSet::new());
     let (mut sealer, are_any) = (Sealer::new(replica, roster), secrets::are_used(replica));
     for (path, edit) in edits.iter_mut().filter(|(path, _)| !path.is_reserved()) {
@@ -139,7 +139,7 @@ pub(super) fn protect(replica: &Replica, mut edits: Edits, options: WriteOptions
         name: &sight.caller.actor().who,
         can_read_secrets: &|path| sight.can_read_secrets(path),
         supplied: &supplied,
-        reverted_node,
+        is_revert: returns == Returns::Whole,
     };
     let records = record_edits(replica, &edits, author).map_err(|error| denied(&error, sight))?;
     edits.extend(records.into_iter().chain(sealer.made()));
@@ -169,7 +169,7 @@ fn denied(error: &DeniedError, sight: &Sight) -> ApiError {
     let hint = match secret {
         Secret::Field(field) => format!("set {field} again in the same write, or ask for {right}"),
         Secret::ImportedKey(_) => format!("import the certificate again, or ask for {right}"),
-        _ => format!("this takes {right}"),
+        _ => format!("every change to a template that uses secrets takes {right}"),
     };
     ApiError::new(ErrorCode::Forbidden, error.to_string()).hint(hint)
 }

@@ -302,11 +302,7 @@ async fn revert(node: &Node, sight: &Sight, request: Revert) -> Answer<WriteOutc
     let decide = move |replica: &Replica, _: &Views, sight: &Sight| {
         let edit = reverting(replica.document(&at), &path, &stamp)?;
         let edits = vec![(at, replica::Edit { if_tag: if_match, ..edit })];
-        fitting::fitted(
-            replica,
-            edits,
-            WriteOptions { returns: Returns::Whole, ..WriteOptions::new(sight) },
-        )
+        fitting::fitted(replica, edits, WriteOptions::revert(sight))
     };
     outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
 }

@@ -1,7 +1,5 @@
 //! The options of a write to the settings.
 
-use peerage_types::id::NodeId;
-
 use super::Sight;
 
 /// Whether a document becomes again what it was. Then it may also be what no new write may make it.
@@ -23,13 +21,16 @@ pub(super) struct WriteOptions<'a> {
     pub(super) returns: Returns,
     /// Whether all values are secrets.
     pub(super) all_secret: bool,
-    /// The node whose writes are reverted, for `revert --by`.
-    pub(super) reverted_node: Option<NodeId>,
 }
 
 impl<'a> WriteOptions<'a> {
     /// Returns the options of an ordinary write.
     pub(super) fn new(sight: &'a Sight) -> Self {
-        Self { sight, returns: Returns::No, all_secret: false, reverted_node: None }
+        Self { sight, returns: Returns::No, all_secret: false }
+    }
+
+    /// Returns the options of a write that restores whole documents from history.
+    pub(super) fn revert(sight: &'a Sight) -> Self {
+        Self { returns: Returns::Whole, ..Self::new(sight) }
     }
 }

@@ -350,6 +350,7 @@ impl Notifier {
             let waiting = lane.map_or(0, |lane| lane.outbox.waiting().len());
             let failure = match route {
                 Route::Refused(why) => Some(why.clone()),
+                Route::Withheld(_, error) => Some(error.to_string()),
                 _ => lane.and_then(|lane| lane.failure.clone()),
             };
             failing = failing.or(failure.as_ref().map(|_| path));

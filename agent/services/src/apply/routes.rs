@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Path, Replica, Stamp};
+use peerage_model::approval::{self, UnapprovedError};
 use peerage_model::notify::{Matcher, Notification, SECTION};
 use peerage_model::settings::{TYPE, for_programs, typed};
 
@@ -21,6 +22,8 @@ pub(super) struct Routes(pub(super) BTreeMap<Path, (Option<Stamp>, Route)>);
 pub(super) enum Route {
     Target(Fields),
     Matcher(Matcher),
+    /// A target whose secrets await approval. Its notifications wait, too.
+    Withheld(Fields, UnapprovedError),
     /// It cannot be used, for this reason.
     Refused(String),
 }
@@ -39,7 +42,10 @@ impl Routes {
                 Some(name) if name == "matcher" => typed(path.as_str(), fields)
                     .and_then(Matcher::checked)
                     .map_or_else(Route::Refused, Route::Matcher),
-                _ => Route::Target(fields),
+                _ => match approval::check(replica, path) {
+                    Ok(()) => Route::Target(fields),
+                    Err(error) => Route::Withheld(fields, error),
+                },
             };
             (path.clone(), (document.stamp(), route))
         });
@@ -49,7 +55,7 @@ impl Routes {
     /// The fields of a target.
     pub(super) fn target(&self, path: &Path) -> Option<&Fields> {
         match self.0.get(path)? {
-            (_, Route::Target(fields)) => Some(fields),
+            (_, Route::Target(fields) | Route::Withheld(fields, _)) => Some(fields),
             _ => None,
         }
     }

@@ -256,8 +256,7 @@ fn with_approvals(
     supplied: &BTreeSet<(Path, Field)>,
 ) -> Option<Edits> {
     let name = Actor::agent().who;
-    let author =
-        Author { name: &name, can_read_secrets: &|_| false, supplied, reverted_node: None };
+    let author = Author { name: &name, can_read_secrets: &|_| false, supplied, is_revert: false };
     let mut edits = vec![edit];
     edits.extend(record_edits(replica, &edits, author).ok()?);
     Some(edits)

@@ -837,7 +837,7 @@ impl Case {
             return false;
         }
         let in_scope = |(role, place): &(Option<usize>, usize)| match role {
-            None => verb.deed == Deed::Audit,
+            None => verb.deed == Deed::Audit && verb.area != Area::Secrets,
             Some(role) => {
                 let place = PLACES[*place];
                 let covers =

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use data_encoding::BASE64URL_NOPAD;
-use peerage_crdt::{Document, Field, Path, Replica, SignedChange};
+use peerage_crdt::{Document, Edit, Field, Path, Replica, SignedChange, Trials};
 use peerage_types::sealing::is_sealed;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -15,6 +15,10 @@ use crate::certs::{CERTS, Slot, imported_key};
 use crate::settings::Section;
 
 const TEMPLATES: &str = "templates";
+
+/// How many states of version 0.1 a revert can restore without a new approval. Each one is
+/// rebuilt from history.
+const LEGACY_STATES_MAX: usize = 32;
 
 /// A secret that the destination fields of a document direct.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,6 +112,27 @@ impl<'r> Guarded<'r> {
         let imports = self.imports.iter().copied().filter(|it| it.dot.writer.is_legacy());
         let latest = self.changes().chain(imports).max_by_key(|change| change.stamp());
         latest.is_some_and(|change| change.dot.writer.is_legacy())
+    }
+
+    /// Returns whether one of the last states that version 0.1 wrote had this binding.
+    pub(super) fn had_legacy_binding(&self, binding: &Binding) -> bool {
+        let Some(document) = self.document else { return false };
+        let legacy = Vec::from_iter(self.changes().filter(|change| change.dot.writer.is_legacy()));
+        legacy.iter().rev().take(LEGACY_STATES_MAX).any(|change| {
+            let stamp = change.stamp().to_string();
+            let state = document.as_of(&stamp, Trials::Over);
+            state.is_some_and(|fields| self.bindings(&fields).contains_key(binding))
+                && document.forgotten_as_of(&stamp).is_none()
+        })
+    }
+
+    /// Returns whether `author`, or version 0.1, last set or unset each destination field that
+    /// `edit` leaves alone.
+    pub(super) fn is_all_by(&self, edit: &Edit, author: &str) -> bool {
+        let is_kept = |name: &&&str| !edit.set.contains_key(**name) && !edit.unset.contains(**name);
+        let kept = self.destination.iter().filter(is_kept);
+        kept.flat_map(|name| self.document.into_iter().flat_map(|it| it.siblings(name)))
+            .all(|change| change.actor.who == author || change.dot.writer.is_legacy())
     }
 
     /// Returns the bindings of the document with these fields.

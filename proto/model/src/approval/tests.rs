@@ -27,6 +27,8 @@ struct Pair {
     replicas: [Replica; 2],
     unsent: [Vec<SignedChange>; 2],
     now_ms: u64,
+    /// Whether the next writes are reverts.
+    reverts: bool,
 }
 
 fn path() -> Path {
@@ -56,8 +58,12 @@ impl Pair {
         let replica = |seed| {
             Replica::new(DataCenterId([7; 16]), Keypair::from_seed([seed; 32]), Limits::default())
         };
-        let mut pair =
-            Self { replicas: [replica(1), replica(2)], unsent: Default::default(), now_ms: 1_000 };
+        let mut pair = Self {
+            replicas: [replica(1), replica(2)],
+            unsent: Default::default(),
+            now_ms: 1_000,
+            reverts: false,
+        };
         let fields =
             json!({"type": "influxdb", "server": "db", "port": 1, "token": sealed("admin")});
         assert!(pair.write(0, creator, edit(&fields)));
@@ -73,7 +79,11 @@ impl Pair {
     fn write(&mut self, node: usize, user: User, edit: Edit) -> bool {
         // The editor supplies her own secrets, and can only replay those of the administrator.
         let token = edit.set.get("token").map(Value::to_string).unwrap_or_default();
-        let supplies = token.contains(if user == User::Admin { "admin" } else { "editor" });
+        let own = if user == User::Admin { "admin" } else { "editor" };
+        let stored = self.replicas[node].document(&path()).into_iter().flat_map(Document::history);
+        let is_replay =
+            stored.into_iter().any(|(it, _)| it.set.get("token") == edit.set.get("token"));
+        let supplies = token.contains(own) && (user != User::Admin || !is_replay);
         let supplied = supplies.then(|| (path(), field("token"))).into_iter().collect();
         let mut edits = vec![(path(), edit)];
         if matches!(user, User::Admin | User::Editor) {
@@ -81,7 +91,7 @@ impl Pair {
                 name: &format!("{user:?}"),
                 can_read_secrets: &|_| user == User::Admin,
                 supplied: &supplied,
-                reverted_node: None,
+                is_revert: self.reverts,
             };
             let Ok(records) = record_edits(&self.replicas[node], &edits, author) else {
                 return false;
@@ -218,6 +228,23 @@ fn partial_repair_of_a_pending_document_approves_nothing() {
     let mut pair = Pair::pending();
     assert!(pair.set(0, User::Admin, json!({"type": "influxdb", "server": "new", "port": 2})));
     assert!(pair.is_approved(0), "the write names the whole destination");
+}
+
+#[test]
+fn restoring_a_secret_does_not_approve_fields_that_an_editor_planted() {
+    for creator in [User::Admin, User::Legacy] {
+        for (reverts, port) in [(false, None), (true, None), (true, Some(6))] {
+            let mut pair = Pair::new(creator);
+            assert!(pair.set(0, User::Editor, json!({"token": null, "port": 6})));
+            let mut restore = edit(&json!({"token": sealed("admin")}));
+            restore.set.extend(port.map(|port| (field("port"), json!(port))));
+            pair.reverts = reverts;
+
+            assert!(pair.write(0, User::Admin, restore));
+            assert!(!pair.is_approved(0), "{creator:?}, revert: {reverts}");
+            assert!(pair.set(0, User::Admin, json!({"port": 1})) && pair.is_approved(0));
+        }
+    }
 }
 
 #[test]

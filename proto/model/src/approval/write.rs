@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use peerage_crdt::{COMMIT_CHANGES_MAX, Edit, Field, Path, Replica};
-use peerage_types::id::NodeId;
 
 use super::binding::{Binding, Guarded, Secret, destination_of};
 use super::timeline::Timeline;
@@ -19,8 +18,8 @@ pub struct Author<'a> {
     pub can_read_secrets: &'a dyn Fn(&str) -> bool,
     /// The secret fields whose plaintext the user gave with this write.
     pub supplied: &'a BTreeSet<(Path, Field)>,
-    /// The node whose writes this one reverts, if it is `revert --by`.
-    pub reverted_node: Option<NodeId>,
+    /// Whether the values come from history, so that the user has not chosen them one by one.
+    pub is_revert: bool,
 }
 
 /// A write would redirect a secret that its author may not read and did not supply.
@@ -88,6 +87,10 @@ fn record_edit(
     let recorded = approved(replica, path);
     let valid = if guarded.is_legacy() { &before } else { &recorded };
     let is_pending = !before.is_subset(valid);
+    // Whoever took the secrets out of a template may have changed its file meanwhile.
+    let was_detached = before.is_empty()
+        && (record(replica, path).is_some()
+            || guarded.changes().any(|change| change.touched().any(|it| it.as_str() == "secrets")));
     timeline.apply(edit, author.name);
     guarded.imported.extend(import.cloned());
 
@@ -108,17 +111,20 @@ fn record_edit(
             if is_new && !is_supplied && !(author.can_read_secrets)(secret.source(path)) {
                 return Err(DeniedError { path: path.clone(), secret });
             }
-            // Reverting one node, or editing a document that awaits approval, can keep
-            // destination fields that the author has not looked at.
+            let returns = match &secret {
+                Secret::Field(field) => edit.set.get(field).is_some_and(|sealed| {
+                    guarded.document.and_then(|it| it.value(field.as_str())) != Some(sealed)
+                }),
+                Secret::Document(_) => was_detached,
+                Secret::ImportedKey(_) => false,
+            };
+            // In these cases the result can have destination fields that another user planted,
+            // and that the author has not looked at.
             let is_deliberate = || {
-                let mut destination =
-                    fields.keys().filter(|it| guarded.is_destination(it.as_str()));
                 was_approved(replica, path, &binding)
-                    || match author.reverted_node {
-                        Some(node) => guarded.changes().all(|change| {
-                            change.dot.writer.is_legacy() || change.dot.writer.node == node
-                        }),
-                        None => !is_pending || destination.all(|it| edit.set.contains_key(it)),
+                    || match author.is_revert {
+                        true => guarded.had_legacy_binding(&binding),
+                        false => !(is_pending || returns) || guarded.is_all_by(edit, author.name),
                     }
             };
             let approves = (is_supplied || is_new && is_deliberate()) && (nth == 0 || !is_hidden);
