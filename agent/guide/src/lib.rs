@@ -26,23 +26,34 @@ topics![
     "notifications",
     "certificates",
     "guests",
-    "rights",
-    "when-something-fails",
+    "permissions",
+    "troubleshooting",
     "monitoring",
-    "programs",
+    "api",
     "security",
-    "owned-host",
+    "compromised-host",
     "backup",
     "upgrading",
-    "figures",
+    "limits",
+    "benchmarks",
     "commands",
     "sections",
     "metrics",
 ];
 
+/// The names that topics had in version 0.1, and their present names.
+const ALIASES: [(&str, &str); 5] = [
+    ("figures", "benchmarks"),
+    ("owned-host", "compromised-host"),
+    ("programs", "api"),
+    ("rights", "permissions"),
+    ("when-something-fails", "troubleshooting"),
+];
+
 impl Topic {
     /// The topic with this name.
     pub fn named(name: &str) -> Option<Self> {
+        let name = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, now)| now);
         TOPICS.iter().copied().find(|topic| topic.name == name)
     }
 

@@ -58,6 +58,11 @@ fn rendered(text: &str) -> Markup {
         Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(_))) => {
             Some(Event::Start(Tag::CodeBlock(CodeBlockKind::Indented)))
         }
+        // Links between topics name their files, so that they also work in the repository.
+        Event::Start(Tag::Link { link_type, dest_url, title, id }) if !dest_url.contains(':') => {
+            let dest_url = dest_url.replacen(".md", "", 1).into();
+            Some(Event::Start(Tag::Link { link_type, dest_url, title, id }))
+        }
         other => Some(other),
     });
     let mut html = String::new();
