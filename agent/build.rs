@@ -4,10 +4,10 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
-/// Names the commit where the sources come without their repository, as in a tarball.
+/// The variable that supplies the commit if the sources have no repository, as in a tarball.
 const COMMIT_VARIABLE: &str = "PEERAGE_BUILD_COMMIT";
 
-/// How many hex digits of the commit are shown.
+/// Number of hex digits shown of the commit.
 const COMMIT_DIGITS: usize = 9;
 
 fn main() {
@@ -32,7 +32,7 @@ fn commit_of_checkout() -> Option<String> {
     git(&["rev-parse", "--show-prefix"]).filter(|prefix| prefix == "agent/")?;
     for name in ["HEAD", "refs/heads", "packed-refs", "reftable"] {
         let path = git(&["rev-parse", "--git-path", name])?;
-        // Cargo takes a missing file as changed in every build.
+        // Cargo treats a missing file as changed in every build.
         if Path::new(&path).exists() {
             println!("cargo::rerun-if-changed={path}");
         }

@@ -2,8 +2,8 @@
 //! and clocks.
 //!
 //! [`daemon`] wires the parts together, and [`demo`] runs a few agents on one machine. Everything
-//! else is re-exported from the crates in the folders below this one. The paths of this crate are
-//! the stable ones; those crates are internal and may change in any release.
+//! else is re-exported from the crates in the subdirectories. The paths of this crate are the
+//! stable ones; those crates are internal and may change in any release.
 
 pub mod daemon;
 pub mod demo;

@@ -1,4 +1,4 @@
-//! The one binary: the agent, and the command line that talks to it.
+//! The single binary: the agent, and the CLI that talks to it.
 
 use std::process::ExitCode;
 
@@ -66,7 +66,7 @@ fn run(line: CommandLine) -> Exit {
         }
         Some(Command::Hands(HandsArgs { config, listen })) => {
             let file = config.unwrap_or_else(|| hands::FILE.into());
-            // What it does goes to the journal, or to whoever started it.
+            // The helper logs to the journal, or to whoever started it.
             let _ = log::begin("info");
             console.end_of(hands::serve(hands::Options { file, socket: listen }).map_err(failed))
         }
@@ -109,7 +109,7 @@ fn run(line: CommandLine) -> Exit {
             let socket = config::client_socket(line.socket, &environment);
             let node = line.through.as_deref();
             let asking = cli::run(command, &socket, node, daemon::BACKUPS, &mut console);
-            // A client does one thing at a time: it needs no other thread.
+            // A client does one thing at a time, so one thread is enough.
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => runtime.block_on(asking),
                 Err(error) => {
@@ -141,8 +141,8 @@ fn read_guide(topic: Option<&str>, console: &mut Console) -> Exit {
     console.print(&text)
 }
 
-/// The flags, with the token from stdin where `--join -` asks for that. A token among the arguments
-/// is first taken off them: this process starts anew without it.
+/// Resolves the join token. `--join -` reads it from stdin. A token in the arguments is hidden by
+/// re-executing this process without it.
 fn handed_over(mut flags: Flags) -> Result<Flags, ApiError> {
     match flags.join.as_deref() {
         None => Ok(flags),
@@ -192,7 +192,7 @@ fn agent(flags: &Flags, environment: &Environment) -> Result<(), ApiError> {
     daemon::run(config, Box::new(reload)).map_err(failed)
 }
 
-/// The environment variables that are text; a variable of peerage always is.
+/// Returns the environment variables that are valid UTF-8, as all of peerage's are.
 fn environment() -> Environment {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -222,15 +222,16 @@ fn settings(config: &Config) -> Vec<Setting> {
     config.shown().iter().map(setting).collect()
 }
 
-/// A wrong configuration ends with 2, after which the unit does not try again.
+/// Converts a configuration error. An invalid configuration exits with 2, after which the unit does
+/// not restart.
 fn misconfigured(error: ConfigError) -> ApiError {
     let code = if error.is_final() { ErrorCode::BadRequest } else { ErrorCode::Failed };
     ApiError::new(code, error.to_string())
         .hint("`peerage config show` tells what is in force and where it comes from")
 }
 
-/// The whole chain of causes in one line. An error that no new start can change gets the code
-/// `Refused`, so that a supervisor does not start the agent again and again.
+/// Converts an error, with its chain of causes on one line. An error that a restart cannot fix gets
+/// the code `Refused`, to prevent a restart loop.
 fn failed(error: anyhow::Error) -> ApiError {
     let needs_somebody = error.downcast_ref().is_some_and(StoreError::needs_somebody);
     let code = if needs_somebody { ErrorCode::Refused } else { ErrorCode::Failed };

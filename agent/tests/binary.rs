@@ -1,4 +1,4 @@
-//! The binary, for what only a process shows: its exit code, its streams, its environment.
+//! Tests of the binary as a process: exit codes, standard streams and environment.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -85,7 +85,7 @@ fn a_variable_of_another_program_is_warned_of_and_stops_nothing() {
     assert!(out(&output).contains("\"debug\""), "{}", out(&output));
 }
 
-/// Runs the binary with these variables of ours and no other.
+/// Runs the binary with only these environment variables.
 fn peerage(words: &[&str], variables: &[(&str, &str)]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_peerage"));
     command.args(words).env_clear().envs(variables.iter().copied());

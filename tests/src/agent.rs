@@ -1,4 +1,4 @@
-//! One agent as a process of its own, with a folder of its own.
+//! Runs an agent as a child process in its own temporary directory.
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
@@ -21,39 +21,40 @@ use crate::patience::{SOON, eventually};
 use crate::ports::Reserved;
 use crate::process;
 
-/// How many bytes at the end of its log an agent gives to its test, and shows when the test fails.
+/// Size of the log tail, in bytes, that tests can read and that is printed when a test fails.
 const LOG_TAIL_BYTES: u64 = 6000;
 
-/// How long a graceful stop may take.
+/// Timeout for a graceful stop.
 const STOP_BOUND: Duration = Duration::from_secs(15);
 
-/// An agent. It may run or not; dropping it kills it and removes its folder.
+/// An agent under test, running or stopped. Dropping it kills the process and removes its
+/// directory.
 #[derive(Debug)]
 pub struct Agent {
     name: String,
     home: TempDir,
     data: PathBuf,
-    /// The port that it told when it first answered.
+    /// The port that the agent reported in its first status response.
     port: Option<u16>,
-    /// Its ports on this host. They are kept over restarts, since the others know the agent by them.
+    /// Ports reserved on this host. They are kept across restarts, because peers have stored them.
     reserved: Reserved,
-    /// The address that it listens on.
+    /// The listen address.
     host: String,
-    /// What its configuration file says.
+    /// The contents of the configuration file.
     config: String,
-    /// The host that it runs on, where that is not this one.
+    /// The network namespace to run in, if not that of the test.
     network: Option<Arc<Namespace>>,
-    /// What it takes for `/etc/hosts`, where that is not this host's.
+    /// A file to mount over `/etc/hosts`.
     hosts: Option<PathBuf>,
     child: Option<Child>,
-    /// Its binary, where that is not the one that is tested.
+    /// A binary to run instead of the one under test.
     binary: Option<PathBuf>,
     args: Vec<String>,
     envs: Vec<(String, String)>,
 }
 
 impl Agent {
-    /// An agent that does not run yet.
+    /// Creates an agent without starting it.
     pub fn named(name: &str) -> Self {
         let home = tempfile::Builder::new().prefix("peerage-test-").tempdir();
         let home = home.expect("a temporary folder can be made");
@@ -74,21 +75,21 @@ impl Agent {
         }
     }
 
-    /// An agent that runs and answers, standalone.
+    /// Starts a standalone agent and waits until it responds.
     pub fn start(name: &str) -> Self {
         let mut agent = Self::named(name);
         agent.restart();
         agent
     }
 
-    /// Adds to the command line of the next starts.
+    /// Adds command-line arguments for subsequent starts.
     #[must_use]
     pub fn args(mut self, args: &[&str]) -> Self {
         self.args.extend(args.iter().map(ToString::to_string));
         self
     }
 
-    /// Adds to the environment of the next starts.
+    /// Adds an environment variable for subsequent starts.
     #[must_use]
     pub fn env(mut self, name: &str, value: &str) -> Self {
         self.envs.push((name.to_owned(), value.to_owned()));
@@ -114,85 +115,85 @@ impl Agent {
         self
     }
 
-    /// Uses this data folder instead of one of its own.
+    /// Uses this data directory instead of a temporary one.
     #[must_use]
     pub fn on_data(mut self, data: PathBuf) -> Self {
         self.data = data;
         self
     }
 
-    /// Runs it in this network, where it listens on all addresses, at the port that is the default.
+    /// Runs the agent in this network namespace, listening on all addresses at the default port.
     #[must_use]
     pub fn in_network(mut self, network: &Arc<Namespace>) -> Self {
         self.network = Some(network.clone());
         self
     }
 
-    /// Lets it see this file as `/etc/hosts`, and what is written into it while it runs. Needs root,
-    /// which a [`Lab`](crate::Lab) needs, too.
+    /// Mounts `file` as the agent's `/etc/hosts`; later writes to it are visible too. Requires
+    /// root, like a [`Lab`](crate::Lab).
     #[must_use]
     pub fn with_hosts(mut self, file: &Path) -> Self {
         self.hosts = Some(file.to_owned());
         self
     }
 
-    /// Runs this binary, and its command line, in place of those that are tested.
+    /// Uses this binary for both the agent and the CLI, instead of the one under test.
     #[must_use]
     pub fn of_binary(mut self, binary: &Path) -> Self {
         self.binary = Some(binary.to_owned());
         self
     }
 
-    /// Runs the binary that is tested from the next start on.
+    /// Switches to the binary under test from the next start on.
     pub fn upgrade(&mut self) {
         self.binary = None;
     }
 
-    /// Forgets what [`Agent::args`] and [`Agent::env`] added.
+    /// Clears what [`Agent::args`] and [`Agent::env`] added.
     pub fn plain(&mut self) {
         self.args.clear();
         self.envs.clear();
     }
 
-    /// Its name, as it was started.
+    /// Returns the node name that the agent is started with.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its data folder.
+    /// Returns the data directory.
     pub fn data(&self) -> &Path {
         &self.data
     }
 
-    /// Its socket.
+    /// Returns the path of the API socket.
     pub fn socket(&self) -> PathBuf {
         self.home.path().join("peerage.sock")
     }
 
-    /// A path in its folder, outside its data.
+    /// Returns a path in the agent's temporary directory, outside the data directory.
     pub fn file(&self, name: &str) -> PathBuf {
         self.home.path().join(name)
     }
 
-    /// The id of its process.
+    /// Returns the process ID.
     ///
     /// # Panics
-    /// When it does not run.
+    /// If the agent is not running.
     pub fn pid(&self) -> u32 {
         self.child.as_ref().expect("the agent runs").id()
     }
 
-    /// The port that it listens on; known once it has run.
+    /// Returns the listen port, or `None` before the first start.
     pub fn port(&self) -> Option<u16> {
         self.port
     }
 
-    /// Starts the process, and returns before it answers.
+    /// Starts the process without waiting for it to respond.
     ///
-    /// The thread that starts it must outlive it: the agent dies with that thread.
+    /// The agent is killed when the calling thread exits, so that thread must outlive it.
     pub fn spawn(&mut self) {
         assert!(self.child.is_none(), "{} runs already", self.name);
-        // The agent gets a configuration file of its own, so that the host's does not count.
+        // Always pass a configuration file, so that the host's is ignored.
         fs::write(self.config_path(), &self.config).expect("a folder of the test can be written");
         let mut command = self.command();
         let log = File::options().create(true).append(true).open(self.log_path());
@@ -202,13 +203,13 @@ impl Agent {
         self.child = Some(command.spawn().expect("the agent starts"));
     }
 
-    /// Starts it again, with the data and the port that it had, and waits until it answers.
+    /// Starts the agent with its previous data and port, and waits until it responds.
     pub fn restart(&mut self) {
         self.spawn();
         self.ready();
     }
 
-    /// Waits until it answers, and learns its port.
+    /// Waits until the agent responds, and records its port.
     pub fn ready(&mut self) {
         let client = self.client();
         let child = self.child.as_mut().expect("the agent was started");
@@ -224,7 +225,7 @@ impl Agent {
         }
     }
 
-    /// Runs the agent where it is expected to end by itself, within a bound.
+    /// Runs an agent that is expected to exit by itself. Panics if it does not exit in time.
     pub fn run_to_end(&mut self) -> Ran {
         fs::write(self.config_path(), &self.config).expect("a folder of the test can be written");
         let mut child = self
@@ -241,7 +242,7 @@ impl Agent {
         child.wait_with_output().expect("the agent ended").into()
     }
 
-    /// Kills it: nothing that it has not committed survives.
+    /// Sends SIGKILL, so that anything uncommitted is lost.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill().expect("a child can be killed");
@@ -249,21 +250,21 @@ impl Agent {
         }
     }
 
-    /// Asks it to stop, as systemd does, and waits until it has.
+    /// Sends SIGTERM, as systemd does, and waits for the agent to exit.
     ///
     /// # Panics
-    /// When it takes longer than a service manager would wait.
+    /// If it takes longer than a service manager would wait.
     pub fn stop(&mut self) -> ExitStatus {
         self.tell_to_stop();
         self.ended()
     }
 
-    /// Asks it to stop, as systemd does.
+    /// Sends SIGTERM, as systemd does, without waiting.
     pub fn tell_to_stop(&self) {
         self.signal(Signal::TERM);
     }
 
-    /// Waits until an agent that was told to stop has ended.
+    /// Waits for the agent to exit after a stop request.
     ///
     /// # Panics
     /// As [`Agent::stop`].
@@ -278,57 +279,58 @@ impl Agent {
         }
     }
 
-    /// Holds the process still, as a host that hangs.
+    /// Sends SIGSTOP to simulate a hung host.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
     }
 
-    /// Lets a paused process go on.
+    /// Resumes a paused process with SIGCONT.
     pub fn resume(&self) {
         self.signal(Signal::CONT);
     }
 
-    /// Copies its data folder to `to`, which is replaced. The agent must not run.
+    /// Copies the data directory to `to`, replacing it. The agent must be stopped.
     pub fn save_disk(&self, to: &Path) {
         assert!(self.child.is_none(), "the disk of a running agent changes while it is copied");
         copy_folder(self.data(), to);
     }
 
-    /// Makes its data folder what [`Agent::save_disk`] saved. The agent must not run.
+    /// Restores the data directory from a copy made by [`Agent::save_disk`]. The agent must be
+    /// stopped.
     pub fn restore_disk(&self, from: &Path) {
         assert!(self.child.is_none(), "the disk of a running agent cannot be replaced");
         copy_folder(from, self.data());
     }
 
-    /// A client of it.
+    /// Returns an API client for this agent.
     pub fn client(&self) -> Client {
         Client::new(self.socket())
     }
 
-    /// The command line against it: `peerage --socket S ARGS`.
+    /// Runs `peerage --socket S ARGS` against this agent.
     pub fn cli(&self, args: &[&str]) -> Ran {
         self.cli_with(args, "")
     }
 
-    /// As [`Agent::cli`], with this on standard input.
+    /// Like [`Agent::cli`], with `stdin` as standard input.
     pub fn cli_with(&self, args: &[&str], stdin: &str) -> Ran {
         Ran::run(&mut self.cli_command(args), stdin)
     }
 
-    /// The command that [`Agent::cli`] runs.
+    /// Returns the command that [`Agent::cli`] runs.
     pub fn cli_command(&self, args: &[&str]) -> Command {
         let mut command = self.program();
         command.arg("--socket").arg(self.socket()).args(args);
         command
     }
 
-    /// Founds a Data Center.
+    /// Creates a cluster.
     #[track_caller]
     pub fn create(&self, datacenter: &str) {
         self.client().post("create", &json!({ "name": datacenter })).expect("it founds");
     }
 
-    /// Makes Join Information with these wishes, and returns the token.
+    /// Creates Join Information with these options, and returns the token.
     #[track_caller]
     pub fn invite(&self, wishes: Value) -> String {
         let invite = self.client().post("invites", &wishes).expect("it invites");
@@ -340,13 +342,13 @@ impl Agent {
         self.client().post("join", &json!({ "token": token }))
     }
 
-    /// What it says of itself.
+    /// Returns the agent's status.
     #[track_caller]
     pub fn status(&self) -> Value {
         self.client().get("status").expect("it tells its status")
     }
 
-    /// The members as it sees them.
+    /// Returns the agent's member list.
     #[track_caller]
     pub fn members(&self) -> Vec<Value> {
         match self.client().get("members").expect("it lists the members") {
@@ -355,7 +357,7 @@ impl Agent {
         }
     }
 
-    /// The state of a member as it sees it; empty where it knows none of this name.
+    /// Returns the state of a member as seen by this agent, or an empty string if it is unknown.
     pub fn state_of(&self, name: &str) -> String {
         let members = self.client().get("members").unwrap_or_default();
         let members = members.as_array().map(Vec::as_slice).unwrap_or_default();
@@ -363,42 +365,43 @@ impl Agent {
         member.and_then(|member| member["state"].as_str()).unwrap_or_default().to_owned()
     }
 
-    /// Sets fields of a document; returns once they are on its disk.
+    /// Sets fields of a document, and returns once they are on the agent's disk.
     #[track_caller]
     pub fn set(&self, path: &str, fields: Value) -> Value {
         self.try_set(path, fields).expect("it sets")
     }
 
-    /// As [`Agent::set`], where it may fail.
+    /// Like [`Agent::set`], but returns the error instead of panicking.
     pub fn try_set(&self, path: &str, fields: Value) -> Result<Value, Failure> {
         self.client().patch(&format!("settings/{path}"), &json!({ "set": fields }))
     }
 
-    /// The fields of a document; `null` where there is none, or the agent does not answer.
+    /// Returns the fields of a document, or `null` if it does not exist or the agent does not
+    /// respond.
     pub fn fields(&self, path: &str) -> Value {
         let document = self.client().get(&format!("settings/{path}"));
         document.map(|document| document["fields"].clone()).unwrap_or_default()
     }
 
-    /// All documents, with their paths.
+    /// Returns all documents with their paths.
     #[track_caller]
     pub fn documents(&self) -> Value {
         self.client().get("settings").expect("it lists the settings")
     }
 
-    /// The digest of the settings that it holds.
+    /// Returns the digest of the agent's settings.
     pub fn digest(&self) -> String {
         let status = self.client().get("status").unwrap_or_default();
         status["settings"]["digest"].as_str().unwrap_or_default().to_owned()
     }
 
-    /// Opens a stream of events of it.
+    /// Opens an event stream.
     #[track_caller]
     pub fn events(&self, path: &str) -> Events {
         self.client().events(path, None).expect("it streams")
     }
 
-    /// The end of its log, at most `LOG_TAIL_BYTES`.
+    /// Returns the last `LOG_TAIL_BYTES` of the log.
     pub fn log(&self) -> String {
         let Ok(mut file) = File::open(self.log_path()) else { return String::new() };
         let length = file.metadata().map(|metadata| metadata.len()).unwrap_or(0);
@@ -433,11 +436,12 @@ impl Agent {
             .arg("--socket")
             .arg(self.socket())
             .args(["--name", &self.name])
-            // Those of the host are not for tests.
+            // Tests must not use the host's real helper.
             .env("PEERAGE_HANDS", self.file("hands.sock"))
             .args(&self.args)
             .envs(self.envs.iter().map(|(name, value)| (name, value)));
-        // Neither are its guests. A test that wants some names each engine, and an older agent knows none.
+        // Tests must not see the host's guests either. A test that needs guests configures each
+        // engine, and older agents have no guest support.
         if self.binary.is_none() && !self.config.contains("[guests]") {
             command.env("PEERAGE_GUESTS", "off");
         }
@@ -446,7 +450,7 @@ impl Agent {
         }
         match &self.network {
             Some(network) => network.enter(&mut command),
-            // Agents of one host share its ports.
+            // Agents on the same host need distinct ports.
             None => {
                 command.args(["--listen", &format!("{}:{}", self.host, self.reserved.port())]);
             }
@@ -471,12 +475,12 @@ impl Drop for Agent {
     }
 }
 
-/// The port in the first of a node's own addresses.
+/// Returns the port of the first address in a status response.
 fn port_in(status: &Value) -> Option<u16> {
     status["addresses"][0].as_str()?.rsplit(':').next()?.parse().ok()
 }
 
-/// How a process ended; `None` when it has not within `bound`.
+/// Waits for a process to exit. Returns `None` on timeout.
 pub fn exit_of(child: &mut Child, bound: Duration) -> Option<ExitStatus> {
     let deadline = std::time::Instant::now() + bound;
     loop {
@@ -490,7 +494,7 @@ pub fn exit_of(child: &mut Child, bound: Duration) -> Option<ExitStatus> {
     }
 }
 
-/// Makes the kernel kill the process when the thread that starts it ends, however it ends.
+/// Makes the kernel kill the process when the spawning thread exits for any reason.
 #[allow(unsafe_code)]
 pub fn die_with_parent(command: &mut Command) {
     let bind = || Ok(set_parent_process_death_signal(Some(Signal::KILL))?);
@@ -503,7 +507,7 @@ fn copy_folder(from: &Path, to: &Path) {
     if to.exists() {
         fs::remove_dir_all(to).expect("a folder of the test can be removed");
     }
-    // `cp` keeps modes, which the agent checks.
+    // `cp -a` preserves file modes, which the agent checks.
     let done = Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp runs");
     assert!(done.success(), "{} could not be copied", from.display());
 }

@@ -1,8 +1,8 @@
-//! What the benches take from their command lines.
+//! Command-line value parsers shared by the benchmarks.
 
 use clap::builder::RangedU64ValueParser;
 
-/// Numbers from `least` on.
+/// Returns a parser for integers of at least `least`.
 pub fn at_least(least: u64) -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(least..)
 }

@@ -1,20 +1,20 @@
-//! The agent's binary: built once per test process, in the profile of the tests.
+//! Locates the agent binary, building it once per test process in the profile of the tests.
 
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// The variable that names a binary to test instead of building one.
+/// Environment variable with the path of a prebuilt binary to test.
 const OVERRIDE: &str = "PEERAGE_BIN";
 
-/// The variable that names the binary of an older version, which `.ci/old` builds.
+/// Environment variable with the path of an older version's binary, which `.ci/old` builds.
 const OLD: &str = "PEERAGE_OLD_BIN";
 
-/// The path of the `peerage` binary, which is up to date with the sources.
+/// Returns the path of an up-to-date `peerage` binary.
 ///
 /// # Panics
-/// When it cannot be built.
+/// If the build fails.
 pub fn peerage() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match env::var_os(OVERRIDE) {
@@ -23,12 +23,12 @@ pub fn peerage() -> &'static Path {
     })
 }
 
-/// The path of an older version's binary, if `PEERAGE_OLD_BIN` names one.
+/// Returns the path of an older version's binary, if `PEERAGE_OLD_BIN` is set.
 pub fn old() -> Option<PathBuf> {
     env::var_os(OLD).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// The top folder of the workspace.
+/// Returns the workspace root.
 pub fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace")
 }
@@ -41,14 +41,15 @@ fn built() -> PathBuf {
         None => panic!("{} is no folder of cargo's", folder.display()),
     };
     let target = folder.parent().expect("a profile's folder lies in the target folder");
-    // With the features of `cargo test --workspace`, which has built just this binary already.
+    // Use the same features as `cargo test --workspace`, which has already built this binary.
     let of: &[&str] = match profile {
         "dev" if cfg!(feature = "system") => &["--features", "system"],
         "dev" => &[],
         _ => &["--package", "peerage"],
     };
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    // Cargo gave these to the test. Build scripts watch them, and would have their crates built anew.
+    // Cargo sets these for the test. Build scripts watch them, so passing them on would trigger
+    // rebuilds.
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
@@ -67,11 +68,11 @@ fn built() -> PathBuf {
     folder.join("peerage")
 }
 
-/// The folder of the profile in which this very process was built.
+/// Returns the profile directory in which the current executable was built.
 fn profile_folder() -> PathBuf {
     let here = env::current_exe().expect("a process knows its binary");
     let folder = here.parent().expect("a binary lies in a folder");
-    // Tests lie one folder deeper than binaries.
+    // Test executables are one level deeper than binaries, in `deps`.
     match folder.file_name() {
         Some(name) if name == "deps" => folder.parent().expect("deps lies in a profile").into(),
         _ => folder.into(),

@@ -1,7 +1,7 @@
-//! A real browser (Chromium by its WebDriver) in front of an agent's pages, as a person uses them.
+//! Drives the web UI with a real browser (Chromium over WebDriver).
 //!
-//! Whatever the browser complains about fails the test: an error of the script, something that the
-//! content policy forbids, an answer of the 5xx kind. One browser runs at a time, since each takes a core.
+//! Any browser error fails the test: a script error, a Content Security Policy violation or a 5xx
+//! response. Only one browser runs at a time, because each uses a whole core.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -26,34 +26,34 @@ use crate::patience::{SOON, eventually};
 use crate::skip::missing;
 use crate::{Agent, Ran, binary, require_programs};
 
-/// One browser at a time.
+/// Allows one browser at a time.
 static TURN: Mutex<()> = Mutex::new(());
 
-/// How wide and high its window is at first.
+/// Initial window width and height, in pixels.
 const WINDOW: (u32, u32) = (1400, 900);
 
-/// How a page is looked at.
+/// The display conditions that the browser emulates.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Look {
-    /// On a screen, in light colours, in English.
+    /// Desktop, light theme, English.
     #[default]
     Plain,
-    /// In dark colours.
+    /// Dark theme.
     Dark,
-    /// On a phone.
+    /// A phone screen.
     Phone,
-    /// In Traditional Chinese.
+    /// Traditional Chinese.
     Chinese,
-    /// Without scripts.
+    /// JavaScript disabled.
     NoScript,
 }
 
 impl Look {
-    /// All looks.
+    /// All modes.
     pub const ALL: [Self; 5] =
         [Self::Plain, Self::Dark, Self::Phone, Self::Chinese, Self::NoScript];
 
-    /// Its word, as pictures are named by it.
+    /// Returns the name used in screenshot file names.
     pub fn word(self) -> &'static str {
         match self {
             Self::Plain => "plain",
@@ -65,19 +65,19 @@ impl Look {
     }
 }
 
-/// A browser. It ends with the value.
+/// A running browser, closed on drop.
 pub struct Browser {
     runtime: Runtime,
     client: Client,
     driver: Child,
-    /// The origin of the pages that it looks at, such as `https://127.0.0.1:4748`.
+    /// The origin of the web UI under test, such as `https://127.0.0.1:4748`.
     origin: String,
-    /// Holds the roots that it trusts.
+    /// Home directory with the trusted root certificates.
     _home: Option<TempDir>,
     _turn: MutexGuard<'static, ()>,
 }
 
-/// A command that only Chromium's driver knows.
+/// A Chromium-specific WebDriver command.
 #[derive(Debug)]
 struct OfChromium {
     path: &'static str,
@@ -95,28 +95,29 @@ impl WebDriverCompatibleCommand for OfChromium {
 }
 
 impl Browser {
-    /// A browser before this agent's first page, signed in by a link of the agent's host.
+    /// Starts a browser and signs in to `agent` with a login link.
     ///
     /// # Panics
-    /// It does not start, or the agent lets nobody in.
+    /// If the browser does not start or the sign-in fails.
     pub fn before(agent: &Agent) -> Self {
         let mut browser = Self::start();
         browser.sign_in(agent);
         browser
     }
 
-    /// A browser without a page.
+    /// Starts a browser without opening a page.
     ///
     /// # Panics
-    /// It does not start.
+    /// If the browser does not start.
     pub fn start() -> Self {
         Self::launch(None)
     }
 
-    /// A browser that checks certificates, and trusts these roots (PEM) beside the public ones.
+    /// Starts a browser that verifies certificates, and trusts `roots` (PEM) in addition to the
+    /// public ones.
     ///
     /// # Panics
-    /// It does not start.
+    /// If the browser does not start.
     pub fn trusting(roots: &[&str]) -> Self {
         let home = tempfile::tempdir().expect("a folder can be made");
         let store = home.path().join(".pki/nssdb");
@@ -138,7 +139,7 @@ impl Browser {
         Self::launch(Some(home))
     }
 
-    /// Without a home of its own it takes any certificate.
+    /// Launches Chromium. Without `home` it accepts any certificate.
     fn launch(home: Option<TempDir>) -> Self {
         require_programs(&["chromedriver"]);
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -185,10 +186,10 @@ impl Browser {
         Self { runtime, client, driver, origin: String::new(), _home: home, _turn: turn }
     }
 
-    /// Opens a sign-in link of the agent's host, and signs in by it.
+    /// Signs in with a login link from `peerage ui`.
     ///
     /// # Panics
-    /// The agent lets nobody in.
+    /// If the sign-in fails.
     pub fn sign_in(&mut self, agent: &Agent) {
         let link = agent.cli(&["ui", "--json"]).exits(0).json()["url"].clone();
         let link = link.as_str().expect("a link is a text").to_owned();
@@ -198,10 +199,10 @@ impl Browser {
         self.shows("nav, .two-ways", "");
     }
 
-    /// Signs in by a password.
+    /// Signs in with a password.
     ///
     /// # Panics
-    /// The agent does not let the user in.
+    /// If the sign-in fails.
     pub fn sign_in_as(&mut self, agent: &Agent, name: &str, password: &str) {
         self.sign_in(agent);
         self.click(".who summary");
@@ -212,10 +213,10 @@ impl Browser {
         self.shows("nav.tree", "");
     }
 
-    /// Opens a page of the agent.
+    /// Opens a page of the web UI.
     ///
     /// # Panics
-    /// The browser complains about it.
+    /// If the browser logs an error.
     #[track_caller]
     pub fn open(&self, path: &str) {
         self.goto(&format!("{}{path}", self.origin));
@@ -232,7 +233,7 @@ impl Browser {
         self.runtime.block_on(self.client.goto(url)).expect("the browser goes there");
     }
 
-    /// Whatever the browser has complained about since the last look.
+    /// Returns the severe console messages logged since the last call.
     pub fn complaints(&self) -> Vec<String> {
         let log = self.of_chromium("se/log", json!({"type": "browser"}));
         let entries = log.as_array().cloned().unwrap_or_default();
@@ -240,17 +241,17 @@ impl Browser {
         entries.iter().filter(is_grave).map(|entry| entry["message"].to_string()).collect()
     }
 
-    /// Checks that the browser complains about nothing.
+    /// Asserts that the browser has logged no errors.
     ///
     /// # Panics
-    /// It does.
+    /// If it has.
     #[track_caller]
     pub fn is_content(&self) {
         let complaints = self.complaints();
         assert!(complaints.is_empty(), "{}: {complaints:#?}", self.path());
     }
 
-    /// The path and the query of the page.
+    /// Returns the path and query of the current page.
     pub fn path(&self) -> String {
         let url = self.runtime.block_on(self.client.current_url());
         let url = url.map(|url| url.to_string()).unwrap_or_default();
@@ -262,12 +263,12 @@ impl Browser {
         answer.expect("Chromium's driver knows it")
     }
 
-    /// A command of the browser's own protocol.
+    /// Sends a Chrome DevTools Protocol command.
     pub fn devtools(&self, command: &str, parameters: Value) -> Value {
         self.of_chromium("goog/cdp/execute", json!({"cmd": command, "params": parameters}))
     }
 
-    /// Looks at the next pages so.
+    /// Sets the display mode for subsequent pages.
     pub fn look(&self, look: Look) {
         let (width, height) = if look == Look::Phone { (390, 844) } else { WINDOW };
         let is_phone = look == Look::Phone;
@@ -291,19 +292,19 @@ impl Browser {
         self.client.find(Locator::Css(css)).await
     }
 
-    /// Waits until an element holds this text, and returns all that it holds.
+    /// Waits until an element contains `text`, and returns its full text.
     ///
     /// # Panics
-    /// It never does.
+    /// On timeout.
     #[track_caller]
     pub fn shows(&self, css: &str, text: &str) -> String {
         self.shows_within(SOON, css, text)
     }
 
-    /// As [`Self::shows`], within this time.
+    /// Like [`Self::shows`], with an explicit timeout.
     ///
     /// # Panics
-    /// It never does.
+    /// On timeout.
     #[track_caller]
     pub fn shows_within(&self, bound: Duration, css: &str, text: &str) -> String {
         eventually(&format!("{css} shows {text:?}"), bound, || match self.text(css) {
@@ -312,20 +313,20 @@ impl Browser {
         })
     }
 
-    /// The text of an element, in one line; `None` where there is none.
+    /// Returns an element's text with whitespace collapsed, or `None` if there is no such element.
     pub fn text(&self, css: &str) -> Option<String> {
         let text = async { self.found(css).await.ok()?.text().await.ok() };
         let text = self.runtime.block_on(text)?;
         Some(text.split_whitespace().collect::<Vec<_>>().join(" "))
     }
 
-    /// How many elements there are of a kind.
+    /// Counts the elements that match a selector.
     pub fn count(&self, css: &str) -> usize {
         let found = self.runtime.block_on(self.client.find_all(Locator::Css(css)));
         found.map_or(0, |found| found.len())
     }
 
-    /// Waits until something can be done with an element, and does it.
+    /// Retries an action on an element until it succeeds.
     #[track_caller]
     fn act<F>(&self, css: &str, act: impl Fn(Element) -> F)
     where
@@ -336,10 +337,10 @@ impl Browser {
         });
     }
 
-    /// Clicks on an element.
+    /// Clicks an element.
     ///
     /// # Panics
-    /// There is none, or it cannot be clicked.
+    /// If it is missing or not clickable.
     #[track_caller]
     pub fn click(&self, css: &str) {
         self.act(css, |element| async move {
@@ -350,19 +351,19 @@ impl Browser {
         });
     }
 
-    /// Types into an element, after what stands there.
+    /// Appends text to an input.
     ///
     /// # Panics
-    /// There is none, or it takes no text.
+    /// If it is missing or does not accept text.
     #[track_caller]
     pub fn type_into(&self, css: &str, text: &str) {
         self.act(css, |element| async move { element.send_keys(text).await });
     }
 
-    /// Types into an element, in place of what stands there.
+    /// Replaces the text of an input.
     ///
     /// # Panics
-    /// There is none, or it takes no text.
+    /// If it is missing or does not accept text.
     #[track_caller]
     pub fn fill(&self, css: &str, text: &str) {
         self.act(css, |element| async move {
@@ -371,20 +372,20 @@ impl Browser {
         });
     }
 
-    /// Runs a script in the page, and returns what it returns.
+    /// Runs a script in the page and returns its result.
     ///
     /// # Panics
-    /// It fails.
+    /// If the script fails.
     #[track_caller]
     pub fn run(&self, script: &str) -> Value {
         let run = self.runtime.block_on(self.client.execute(script, Vec::new()));
         run.unwrap_or_else(|error| panic!("{script}: {error}"))
     }
 
-    /// Keeps a picture of the whole page in the folder that [`pictures`] names.
+    /// Saves a full-page screenshot in [`pictures`].
     ///
     /// # Panics
-    /// It cannot be written.
+    /// If the file cannot be written.
     pub fn picture(&self, name: &str) {
         let size = self.devtools("Page.getLayoutMetrics", json!({}))["cssContentSize"].clone();
         let clip = json!({
@@ -398,11 +399,10 @@ impl Browser {
         fs::write(pictures().join(format!("{name}.png")), png).expect("a picture can be written");
     }
 
-    /// What axe-core finds wrong for people who use a page by other means than their eyes and a mouse:
-    /// its serious and critical findings.
+    /// Returns the serious and critical accessibility violations that axe-core finds on the page.
     ///
     /// # Panics
-    /// `PEERAGE_AXE` is not set, or the file cannot be read.
+    /// If `PEERAGE_AXE` is not set or the file cannot be read.
     pub fn barriers(&self) -> Vec<String> {
         let file = std::env::var_os("PEERAGE_AXE");
         let file =
@@ -433,7 +433,7 @@ impl Drop for Browser {
     }
 }
 
-/// The folder of the pictures, which git ignores.
+/// Returns the screenshot directory, which git ignores.
 pub fn pictures() -> PathBuf {
     binary::workspace().join("target/pages")
 }

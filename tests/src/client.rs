@@ -1,6 +1,6 @@
-//! A blocking HTTP/1.1 client on a unix socket: small enough to read, strict enough to test with.
+//! A small, strict, blocking HTTP/1.1 client for the agent's Unix socket.
 //!
-//! It is written apart from the agent's own client on purpose, so that both cannot share a fault.
+//! It is deliberately independent of the agent's own client, so that the two cannot share a bug.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,33 +11,33 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-/// What all paths of the api begin with.
+/// Prefix of all API paths.
 const ROOT: &str = "/api/v1/";
 
-/// How long an answer may take. Joining waits for seeds that do not answer, so it is long.
+/// Timeout for a response. It is long because a join waits for unresponsive seeds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The longest answer: more is a fault of the agent.
+/// Maximum response size, in bytes. A larger one is a bug in the agent.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
-/// Why an operation was not done.
+/// A failed API request.
 #[derive(Debug, Clone)]
 pub enum Failure {
-    /// Nothing answers on the socket, or it broke off.
+    /// The connection failed or broke.
     Unreachable(String),
-    /// The agent said no.
+    /// The agent returned an error response.
     Refused {
         /// The HTTP status.
         status: u16,
-        /// The kind of failure.
+        /// The error code.
         code: String,
-        /// What happened, and the hint behind it.
+        /// The error message, followed by the hint.
         message: String,
     },
 }
 
 impl Failure {
-    /// The code of a refusal; empty where the agent was not reached.
+    /// Returns the error code, or an empty string if the agent was unreachable.
     pub fn code(&self) -> &str {
         match self {
             Self::Unreachable(_) => "",
@@ -45,10 +45,10 @@ impl Failure {
         }
     }
 
-    /// Checks that the words tell the cause: each of `words` is in them, whatever its case.
+    /// Asserts that the error text contains each of `words`, ignoring case.
     ///
     /// # Panics
-    /// When one is not.
+    /// If one is missing.
     #[track_caller]
     pub fn says(&self, words: &[&str]) -> &Self {
         let text = self.to_string().to_lowercase();
@@ -74,19 +74,19 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// What an agent answered.
+/// An HTTP response from an agent.
 #[derive(Debug, Clone)]
 pub struct Answer {
     /// The HTTP status.
     pub status: u16,
     /// The headers, by lower-case name.
     pub headers: BTreeMap<String, String>,
-    /// The body: JSON, or else its text; `null` where it is empty.
+    /// The body as JSON, or as a string if it is not JSON; `null` if empty.
     pub body: Value,
 }
 
 impl Answer {
-    /// The body of a success.
+    /// Returns the body of a 2xx response, and an error otherwise.
     pub fn success(self) -> Result<Value, Failure> {
         if (200..300).contains(&self.status) {
             return Ok(self.body);
@@ -97,44 +97,45 @@ impl Answer {
     }
 }
 
-/// Asks an agent, with a connection for each question. A path is one of the api, or begins with `/`.
+/// An API client that opens one connection per request. Paths are relative to the API root unless
+/// they start with `/`.
 #[derive(Debug, Clone)]
 pub struct Client {
     socket: PathBuf,
 }
 
 impl Client {
-    /// A client of the agent behind this socket.
+    /// Creates a client for the agent at this socket.
     pub fn new(socket: impl Into<PathBuf>) -> Self {
         Self { socket: socket.into() }
     }
 
-    /// Asks with GET, which only looks.
+    /// Sends a GET request.
     pub fn get(&self, path: &str) -> Result<Value, Failure> {
         self.ask("GET", path, None)?.success()
     }
 
-    /// Asks with POST, which does something.
+    /// Sends a POST request.
     pub fn post(&self, path: &str, body: &Value) -> Result<Value, Failure> {
         self.ask("POST", path, Some(body))?.success()
     }
 
-    /// Asks with PATCH, which changes what is there.
+    /// Sends a PATCH request.
     pub fn patch(&self, path: &str, body: &Value) -> Result<Value, Failure> {
         self.ask("PATCH", path, Some(body))?.success()
     }
 
-    /// Asks with DELETE, which takes something away.
+    /// Sends a DELETE request.
     pub fn delete(&self, path: &str) -> Result<Value, Failure> {
         self.ask("DELETE", path, None)?.success()
     }
 
-    /// Asks, and hands out the whole answer, whatever it is.
+    /// Sends a request and returns the full response, whatever its status.
     pub fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> io::Result<Answer> {
         Connection::open(&self.socket)?.ask(method, path, body, &[])
     }
 
-    /// As [`Client::ask`], with more headers.
+    /// Like [`Client::ask`], with extra headers.
     pub fn ask_with(
         &self,
         method: &str,
@@ -145,7 +146,7 @@ impl Client {
         Connection::open(&self.socket)?.ask(method, path, body, headers)
     }
 
-    /// Opens a stream of events, after the event of this id if one is given.
+    /// Opens an event stream, resuming after the event ID `after` if given.
     pub fn events(&self, path: &str, after: Option<&str>) -> Result<Events, Failure> {
         let mut connection = Connection::open(&self.socket)?;
         let mut headers = vec![("Accept", "text/event-stream")];
@@ -161,28 +162,28 @@ impl Client {
     }
 }
 
-/// A connection that stays open for many questions, one after the other.
+/// A keep-alive connection for sequential requests.
 #[derive(Debug)]
 pub struct Connection {
     stream: BufReader<UnixStream>,
 }
 
 impl Connection {
-    /// Connects with the agent behind this socket.
+    /// Connects to the agent at this socket.
     pub fn open(socket: &Path) -> io::Result<Self> {
         Self::over(UnixStream::connect(socket)?)
     }
 
-    /// Speaks over a connection that is open already.
+    /// Wraps an open stream.
     ///
     /// # Errors
-    /// The connection takes no timeout.
+    /// If the read timeout cannot be set.
     pub fn over(stream: UnixStream) -> io::Result<Self> {
         stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
         Ok(Self { stream: BufReader::new(stream) })
     }
 
-    /// Asks and waits for the answer.
+    /// Sends a request and waits for the response.
     pub fn ask(
         &mut self,
         method: &str,
@@ -194,10 +195,10 @@ impl Connection {
         self.answer()
     }
 
-    /// Reads the answer to what was sent.
+    /// Reads the response to a request that was already sent.
     ///
     /// # Errors
-    /// The answer broke off, or is not HTTP.
+    /// If the response is truncated or is not HTTP.
     pub fn answer(&mut self) -> io::Result<Answer> {
         let (status, headers) = self.head()?;
         let body = self.body(&headers)?;
@@ -258,7 +259,7 @@ impl Connection {
         })
     }
 
-    /// The next chunk; `None` at the end.
+    /// Reads the next chunk, or returns `None` at the end of the body.
     fn chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
         let size = self.line()?;
         let size = usize::from_str_radix(&size, 16).map_err(|_| malformed(&size))?;
@@ -293,9 +294,9 @@ fn malformed(what: &str) -> io::Error {
 /// One server-sent event.
 #[derive(Debug, Clone)]
 pub struct Event {
-    /// Its id, which resumes the stream behind it.
+    /// The event ID, from which the stream can be resumed.
     pub id: String,
-    /// Its data, as JSON.
+    /// The event data, as JSON.
     pub data: Value,
 }
 
@@ -308,10 +309,9 @@ pub struct Events {
 }
 
 impl Events {
-    /// The next event; `None` when none came within `bound`, or the stream has ended.
+    /// Returns the next event, or `None` on timeout or at the end of the stream.
     ///
-    /// Once it returned `None` the stream may have been left in the middle of an event, so it is
-    /// not to be read again.
+    /// Do not call it again after `None`: the stream may be in the middle of an event.
     pub fn next(&mut self, bound: Duration) -> Option<Event> {
         let deadline = Instant::now() + bound;
         loop {
@@ -332,7 +332,7 @@ impl Events {
     }
 }
 
-/// Takes the first whole event with data off what has been read of a stream.
+/// Removes the first complete event with data from the buffer and returns it.
 pub fn take_event(pending: &mut Vec<u8>) -> Option<Event> {
     loop {
         let end = pending.windows(2).position(|pair| pair == b"\n\n")?;
@@ -343,7 +343,7 @@ pub fn take_event(pending: &mut Vec<u8>) -> Option<Event> {
             lines.map(|rest| rest.strip_prefix(' ').unwrap_or(rest)).collect::<Vec<_>>()
         };
         let data = field("data:").join("\n");
-        // Comments keep a quiet stream alive and say nothing.
+        // Skip keep-alive comments.
         if let Ok(data) = serde_json::from_str(&data) {
             return Some(Event { id: field("id:").concat(), data });
         }
@@ -392,7 +392,7 @@ mod tests {
         assert!(events.next(bound).is_none(), "the stream has ended");
     }
 
-    /// Asks something of a socket that answers with `text`.
+    /// Runs `ask` against a mock socket that responds with `text`.
     fn answered<T>(text: &str, ask: impl FnOnce(Client) -> T) -> T {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("socket");

@@ -1,4 +1,4 @@
-//! The command line as a user runs it.
+//! Runs the CLI as a user would.
 
 use std::io::Write;
 use std::path::Path;
@@ -8,45 +8,45 @@ use serde_json::Value;
 
 use crate::binary;
 
-/// A command of the binary that is tested, without the settings of whoever runs the tests.
+/// Returns a command for the binary under test, with a clean environment.
 pub fn peerage() -> Command {
     of(binary::peerage())
 }
 
-/// As [`peerage`], of another binary.
+/// Like [`peerage`], for another binary.
 pub fn of(binary: &Path) -> Command {
     let mut command = Command::new(binary);
     clean(&mut command);
     command
 }
 
-/// Takes away the settings of whoever runs the tests, so that only the test's own count.
+/// Removes inherited `PEERAGE_*` variables, so that only those set by the test apply.
 pub fn clean(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("PEERAGE_") {
             command.env_remove(name);
         }
     }
-    // The agent must not take the test for a service manager.
+    // The agent must not mistake the test for a service manager.
     command.env_remove("NOTIFY_SOCKET");
 }
 
-/// How a command ended and what it printed.
+/// The exit code and output of a finished command.
 #[derive(Debug)]
 pub struct Ran {
-    /// The exit code; -1 where a signal ended it.
+    /// The exit code, or -1 if a signal ended the process.
     pub code: i32,
-    /// What it printed for programs.
+    /// Standard output.
     pub stdout: String,
-    /// What it printed for people.
+    /// Standard error.
     pub stderr: String,
 }
 
 impl Ran {
-    /// Runs a command to its end, with this on its standard input.
+    /// Runs a command to completion, with `stdin` as standard input.
     ///
     /// # Panics
-    /// When it cannot be started.
+    /// If it cannot be started.
     pub fn run(command: &mut Command, stdin: &str) -> Self {
         let mut child = command
             .stdin(Stdio::piped())
@@ -55,26 +55,26 @@ impl Ran {
             .spawn()
             .expect("the command starts");
         let mut input = child.stdin.take().expect("it was piped");
-        // A command that does not read its input may be gone before it is written.
+        // A command that ignores its input may exit before it is written.
         let _ = input.write_all(stdin.as_bytes());
         drop(input);
         child.wait_with_output().expect("the command ends").into()
     }
 
-    /// Checks the exit code.
+    /// Asserts the exit code.
     ///
     /// # Panics
-    /// When it is another, with all that was printed.
+    /// If it differs. The message includes all output.
     #[track_caller]
     pub fn exits(self, code: i32) -> Self {
         assert_eq!(self.code, code, "stdout: {}\nstderr: {}", self.stdout, self.stderr);
         self
     }
 
-    /// What `--json` printed.
+    /// Parses standard output as JSON.
     ///
     /// # Panics
-    /// When it is not JSON.
+    /// If it is not JSON.
     #[track_caller]
     pub fn json(&self) -> Value {
         match serde_json::from_str(&self.stdout) {
@@ -83,10 +83,10 @@ impl Ran {
         }
     }
 
-    /// Checks that stderr tells the cause: each of `words` is in it, whatever its case.
+    /// Asserts that stderr contains each of `words`, ignoring case.
     ///
     /// # Panics
-    /// When one is not.
+    /// If one is missing.
     #[track_caller]
     pub fn says(&self, words: &[&str]) -> &Self {
         let text = self.stderr.to_lowercase();

@@ -1,32 +1,32 @@
-//! One table for two sides: what was measured on peerage and on a rival, and how they compare.
+//! A table that compares the benchmark results of peerage and another system.
 
 use std::fmt;
 
 use crate::figures::quantile;
 
-/// What our side is called in a comparison.
+/// The label of peerage in a comparison.
 pub const OURS: &str = "peerage";
 
-/// How a figure is written.
+/// The unit of a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
-    /// A time, measured in seconds.
+    /// A duration in seconds.
     Seconds,
-    /// A size, measured in bytes.
+    /// A size in bytes.
     Bytes,
-    /// A flow, measured in bytes per second.
+    /// A rate in bytes per second.
     BytesPerSecond,
-    /// A flow, measured in packets per second.
+    /// A rate in packets per second.
     PacketsPerSecond,
-    /// A share, measured in percent.
+    /// A percentage.
     Percent,
     /// A count.
     Times,
-    /// Work that is done, measured in events per second.
+    /// Throughput in operations per second.
     PerSecond,
 }
 
-/// What was measured on one side at one size, row by row.
+/// The results of one system at one cluster size, by row.
 #[derive(Debug)]
 pub struct Figures {
     of: String,
@@ -34,12 +34,12 @@ pub struct Figures {
 }
 
 impl Figures {
-    /// No figures yet; `of` tells whose they are.
+    /// Creates an empty result set, labelled `of` in progress output.
     pub fn new(of: String) -> Self {
         Self { of, rows: Vec::new() }
     }
 
-    /// Adds at least one figure to a row, and shows it at once.
+    /// Adds one or more samples to a row and prints them immediately.
     pub fn add(&mut self, row: &str, unit: Unit, measured: Vec<f64>) {
         eprintln!("{}: {row}: {}", self.of, spread(unit, &measured));
         match self.rows.iter_mut().find(|(name, ..)| name == row) {
@@ -49,7 +49,7 @@ impl Figures {
     }
 }
 
-/// A side's figures at one size.
+/// The results of one system, with its name and the cluster size.
 #[derive(Debug)]
 struct Part {
     side: String,
@@ -57,7 +57,7 @@ struct Part {
     figures: Figures,
 }
 
-/// The figures of both sides at all sizes. It shows as a table in Markdown.
+/// The results of both systems at all sizes. Displays as a Markdown table.
 #[derive(Debug)]
 pub struct Comparison {
     rival: &'static str,
@@ -65,17 +65,17 @@ pub struct Comparison {
 }
 
 impl Comparison {
-    /// A comparison with this rival, without figures yet.
+    /// Creates an empty comparison with `rival`.
     pub fn with(rival: &'static str) -> Self {
         Self { rival, parts: Vec::new() }
     }
 
-    /// Adds what was measured of a side at one size.
+    /// Adds the results of one system at one cluster size.
     pub fn add(&mut self, side: &str, nodes: usize, figures: Figures) {
         self.parts.push(Part { side: side.to_owned(), nodes, figures });
     }
 
-    /// What a side measured of a row at one size.
+    /// Returns a system's samples for a row at one cluster size.
     fn measured(&self, side: &str, nodes: usize, row: &str) -> Option<&[f64]> {
         let part = self.parts.iter().find(|part| part.side == side && part.nodes == nodes)?;
         let found = part.figures.rows.iter().find(|(name, ..)| name == row)?;
@@ -115,7 +115,7 @@ impl fmt::Display for Comparison {
     }
 }
 
-/// The median, with the least and the most where there are several.
+/// Formats the median, with the minimum and maximum if there are several samples.
 fn spread(unit: Unit, measured: &[f64]) -> String {
     let at = |share| unit.write(quantile(measured, share));
     match measured.len() {
@@ -124,11 +124,11 @@ fn spread(unit: Unit, measured: &[f64]) -> String {
     }
 }
 
-/// How many times our median is better than theirs; `None` where one of them is zero.
+/// Formats the factor by which our median is better. Returns `None` if either median is zero.
 fn ratio(unit: Unit, ours: &[f64], theirs: &[f64]) -> Option<String> {
     let (ours, theirs) = (quantile(ours, 0.5), quantile(theirs, 0.5));
     let (more, less) = match unit {
-        // Of work that is done more is better, of all else less.
+        // Higher is better for throughput, lower for everything else.
         Unit::PerSecond => (ours, theirs),
         _ => (theirs, ours),
     };

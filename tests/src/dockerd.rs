@@ -1,4 +1,5 @@
-//! A dockerd that can lie, hang and break off, on a unix socket. Its containers are only names and states.
+//! A mock dockerd on a Unix socket that can return stale data, hang and disconnect. Its containers
+//! are only names and states.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead as _, BufReader, Write as _};
@@ -13,11 +14,12 @@ use tempfile::TempDir;
 
 use crate::Agent;
 
-/// All engines that an agent knows.
+/// All engines that the agent supports.
 const ENGINES: [&str; 8] =
     ["docker", "incus", "libvirt", "lxc", "machined", "podman", "pve", "qemu"];
 
-/// The configuration of an agent that has these engines, and none of this machine's.
+/// Returns an agent configuration that enables only these engines, so that this machine's real ones
+/// are not used.
 pub fn only(places: &[(&str, PathBuf)]) -> String {
     let line = |engine: &str| {
         let place = places.iter().find(|(named, _)| *named == engine);
@@ -26,27 +28,27 @@ pub fn only(places: &[(&str, PathBuf)]) -> String {
     format!("[guests]\n{}", ENGINES.map(line).concat())
 }
 
-/// How it behaves.
+/// The failure mode of the mock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Mood {
-    /// As it should.
+    /// Works correctly.
     #[default]
     Well,
-    /// It answers nothing.
+    /// Never responds.
     Hung,
-    /// Its list has 100 MB.
+    /// Returns a container list of 100 MB.
     Flood,
-    /// Its list is no JSON.
+    /// Returns a container list that is not JSON.
     Nonsense,
-    /// It ends its events in the middle of a line.
+    /// Closes the event stream in the middle of a line.
     CutEvents,
-    /// Its list shows each container as running, as that of dockerd does just after the event `die`.
+    /// Lists every container as running, as dockerd does just after a `die` event.
     StaleList,
-    /// As [`StaleList`](Self::StaleList), until it has failed to inspect a container.
+    /// Like [`StaleList`](Self::StaleList), until one inspect request has failed.
     StaleUntilInspected,
 }
 
-/// A dockerd. Dropping it stops it.
+/// A mock dockerd, stopped on drop.
 #[derive(Debug)]
 pub struct Dockerd {
     shared: Arc<Shared>,
@@ -61,18 +63,18 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The oldest and the newest minor version of its API.
+    /// The oldest and newest supported minor API versions.
     versions: (u32, u32),
     mood: Mood,
     is_up: bool,
     containers: BTreeMap<String, Container>,
-    /// The containers whose actions do not end until they are released.
+    /// Containers whose actions block until released.
     held: BTreeSet<String>,
     requests: Vec<String>,
     actions: Vec<String>,
     connections: Vec<UnixStream>,
     followers: Vec<UnixStream>,
-    /// A clock in seconds, which goes on with each change.
+    /// A logical clock in seconds that advances with each change.
     time: u32,
 }
 
@@ -91,12 +93,13 @@ impl Container {
 }
 
 impl Dockerd {
-    /// One that speaks the versions 1.12 to 1.41, with these containers, which run and have started in this order.
+    /// Starts a mock for API versions 1.12 to 1.41, with these containers running, started in this
+    /// order.
     pub fn with(names: &[&str]) -> Self {
         Self::speaking((12, 41), names)
     }
 
-    /// As [`with`](Self::with), for the versions between these minor numbers.
+    /// Like [`with`](Self::with), for this range of minor API versions.
     pub fn speaking(versions: (u32, u32), names: &[&str]) -> Self {
         let folder = tempfile::Builder::new().prefix("peerage-test-").tempdir();
         let dockerd = Self {
@@ -109,17 +112,17 @@ impl Dockerd {
         dockerd
     }
 
-    /// Its socket.
+    /// Returns the socket path.
     pub fn socket(&self) -> PathBuf {
         self.folder.path().join("docker.sock")
     }
 
-    /// An agent that does not run yet, and has this engine alone.
+    /// Creates an agent, not yet started, with this mock as its only engine.
     pub fn agent(&self, name: &str) -> Agent {
         Agent::named(name).config(&only(&[("docker", self.socket())]))
     }
 
-    /// Listens, again after [`stop`](Self::stop).
+    /// Starts listening. May be called again after [`stop`](Self::stop).
     pub fn start(&self) {
         let listener =
             UnixListener::bind(self.socket()).expect("a folder of the test takes a socket");
@@ -139,7 +142,7 @@ impl Dockerd {
         });
     }
 
-    /// Hangs up on all, and takes its socket away.
+    /// Closes all connections and removes the socket.
     pub fn stop(&self) {
         self.change(|state| state.is_up = false);
         let _ = UnixStream::connect(self.socket());
@@ -149,7 +152,7 @@ impl Dockerd {
         });
     }
 
-    /// Behaves so from now on.
+    /// Sets the failure mode.
     pub fn behave(&self, mood: Mood) {
         self.change(|state| {
             state.mood = mood;
@@ -157,8 +160,8 @@ impl Dockerd {
         });
     }
 
-    /// Makes a container that runs, with a new id, in place of one of the same name. The label `refuses` is the error of
-    /// each action on it, and `pid` its process.
+    /// Creates a running container with a new ID, replacing any of the same name. The label
+    /// `refuses` makes every action fail with that message, and `pid` sets the process ID.
     pub fn make(&self, name: &str, labels: Value) {
         self.change(|state| {
             let container =
@@ -168,12 +171,12 @@ impl Dockerd {
         });
     }
 
-    /// Puts a container into a state, behind everybody's back.
+    /// Changes a container's state without going through the agent.
     pub fn set(&self, name: &str, to: &str) {
         self.change(|state| state.set(name, to));
     }
 
-    /// Lets no action on a container end, or lets them end again.
+    /// Blocks or unblocks the actions on a container.
     pub fn hold(&self, name: &str, is_held: bool) {
         self.change(|state| {
             state.held.remove(name);
@@ -181,12 +184,12 @@ impl Dockerd {
         });
     }
 
-    /// The actions that it was asked for, such as `stop web`, in their order.
+    /// Returns the requested actions in order, such as `stop web`.
     pub fn actions(&self) -> Vec<String> {
         self.shared.lock().actions.clone()
     }
 
-    /// The paths that it was asked for, in their order.
+    /// Returns the requested paths in order.
     pub fn requests(&self) -> Vec<String> {
         self.shared.lock().requests.clone()
     }
@@ -316,7 +319,7 @@ impl State {
         self.tell(&id, to);
     }
 
-    /// Sends an event, in two pieces.
+    /// Sends an event, split across two chunks.
     fn tell(&mut self, id: &str, action: &str) {
         let line =
             json!({"Type": "container", "Action": action, "Actor": {"ID": id}}).to_string() + "\n";

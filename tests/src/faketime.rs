@@ -1,4 +1,4 @@
-//! Agents whose wall clock a test sets, while they run too.
+//! Controls an agent's wall clock with libfaketime, even while it runs.
 
 use std::fs;
 use std::path::PathBuf;
@@ -22,8 +22,8 @@ pub fn library() -> String {
 }
 
 impl Agent {
-    /// Runs it with a clock of its own from its next start on, which is right at first. The
-    /// monotonic clock stays the host's.
+    /// Gives the agent an adjustable wall clock from the next start on, initially without offset.
+    /// The monotonic clock is not affected.
     #[must_use]
     pub fn with_clock(self, library: &str) -> Self {
         self.set_clock("+0s");
@@ -34,8 +34,8 @@ impl Agent {
             .env("DONT_FAKE_MONOTONIC", "1")
     }
 
-    /// Sets the clock of [`Agent::with_clock`] off by so much: `+120s`, `-1d`. It holds at once,
-    /// and over restarts.
+    /// Sets the offset of [`Agent::with_clock`], such as `+120s` or `-1d`. It applies immediately
+    /// and survives restarts.
     pub fn set_clock(&self, shift: &str) {
         let fresh = self.file("clock.new");
         fs::write(&fresh, shift).expect("a folder of the test can be written");

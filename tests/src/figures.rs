@@ -1,9 +1,9 @@
-//! Statistics of measured figures.
+//! Statistics for benchmark samples.
 
-/// The value below which this share of the measured values lies; the share is between 0 and 1.
+/// Returns the quantile `share` (0 to 1) of the samples.
 ///
 /// # Panics
-/// When nothing was measured.
+/// If there are no samples.
 pub fn quantile<T: Copy + PartialOrd>(measured: &[T], share: f64) -> T {
     let mut sorted = measured.to_vec();
     sorted.sort_by(|a, b| a.partial_cmp(b).expect("what is measured is a number"));
@@ -11,20 +11,19 @@ pub fn quantile<T: Copy + PartialOrd>(measured: &[T], share: f64) -> T {
     sorted[at]
 }
 
-/// The median of the measured values, with the least and the most: `0.31 s (0.12 to 0.80)`. A ratio has
-/// an empty unit.
+/// Formats the median with the minimum and maximum: `0.31 s (0.12 to 0.80)`. Pass an empty unit for
+/// a ratio.
 ///
 /// # Panics
-/// When nothing was measured.
+/// If there are no samples.
 pub fn with_spread(measured: &[f64], unit: &str) -> String {
     let [least, median, most] = [0.0, 0.5, 1.0].map(|share| quantile(measured, share));
     let median = format!("{median:.2} {unit}");
     format!("{} ({least:.2} to {most:.2})", median.trim_end())
 }
 
-/// The exponent `e` of the growth `cost = c * size^e` that fits best, by least squares over the
-/// logarithms: 0 does not grow, 1 doubles with twice the size. `None` unless a positive cost was
-/// measured at two sizes.
+/// Fits `cost = c * size^e` by least squares on the logarithms and returns `e`: 0 is constant, 1 is
+/// linear. Returns `None` unless there is a positive cost at two different sizes.
 pub fn growth(measured: &[(f64, f64)]) -> Option<f64> {
     let logs = measured.iter().filter(|(size, cost)| *size > 0.0 && *cost > 0.0);
     let logs: Vec<_> = logs.map(|(size, cost)| (size.ln(), cost.ln())).collect();

@@ -1,4 +1,4 @@
-//! A Data Center of several agents.
+//! A test cluster of several agents.
 
 use std::ops::{Deref, DerefMut};
 use std::thread;
@@ -10,26 +10,26 @@ use crate::agent::Agent;
 use crate::netlab::Lab;
 use crate::patience::{LATER, eventually};
 
-/// What a fleet's Data Center is called.
+/// The name of a fleet's cluster.
 pub const DATA_CENTER: &str = "north";
 
-/// Agents `pve-1` to `pve-N` in one Data Center, `pve-1` its founder. It reads as a slice of them.
+/// A cluster of agents `pve-1` to `pve-N`, created by `pve-1`. Dereferences to a slice of agents.
 #[derive(Debug)]
 pub struct Fleet(Vec<Agent>);
 
 impl Fleet {
-    /// Starts `n` agents, founds with the first, and lets the others join by one token, all at
-    /// once. Returns when all see all alive.
+    /// Starts `n` agents, creates a cluster on the first, and joins the others concurrently with
+    /// one token. Returns once every agent sees all members alive.
     pub fn found(n: usize) -> Self {
         Self::found_of((1..=n).map(|i| Agent::named(&format!("pve-{i}"))).collect())
     }
 
-    /// As [`Fleet::found`], with an agent on every host of a lab.
+    /// Like [`Fleet::found`], with one agent on each lab host.
     pub fn found_in(lab: &Lab) -> Self {
         Self::found_of((0..lab.hosts()).map(|host| lab.agent(host)).collect())
     }
 
-    /// As [`Fleet::found`], of these agents, which do not run yet.
+    /// Like [`Fleet::found`], with these agents, which must not be running yet.
     pub fn found_of(agents: Vec<Agent>) -> Self {
         let fleet = Self::start_of(agents);
         fleet[0].create(DATA_CENTER);
@@ -39,8 +39,8 @@ impl Fleet {
         fleet
     }
 
-    /// As [`Fleet::found`], of agents that keep four members at most. All are then started anew, since
-    /// the joins leave connections that nobody keeps.
+    /// Like [`Fleet::found`], with at most four kept connections per agent. All agents are then
+    /// restarted to drop the extra connections left by the joins.
     pub fn sparse(n: usize) -> Self {
         let agent = |i| Agent::named(&format!("pve-{i}")).config("connections = 4");
         let mut fleet = Self::found_of((1..=n).map(agent).collect());
@@ -51,19 +51,19 @@ impl Fleet {
         fleet
     }
 
-    /// Starts `n` agents that are standalone.
+    /// Starts `n` standalone agents.
     pub fn start(n: usize) -> Self {
         Self::start_of((1..=n).map(|i| Agent::named(&format!("pve-{i}"))).collect())
     }
 
-    /// As [`Fleet::start`], of these agents.
+    /// Like [`Fleet::start`], with these agents.
     pub fn start_of(mut agents: Vec<Agent>) -> Self {
         agents.iter_mut().for_each(Agent::spawn);
         agents.iter_mut().for_each(Agent::ready);
         Self(agents)
     }
 
-    /// Lets all but the first join with this token, at the same time.
+    /// Joins all agents but the first concurrently, using `token`.
     pub fn join_all(&self, token: &str) {
         thread::scope(|scope| {
             for agent in &self.0[1..] {
@@ -76,7 +76,7 @@ impl Fleet {
         });
     }
 
-    /// Waits until every agent sees every other one, and no more, alive.
+    /// Waits until every agent sees exactly the fleet's members, all alive.
     #[track_caller]
     pub fn all_see_all(&self) {
         eventually("all see all alive", LATER, || {
@@ -94,7 +94,7 @@ impl Fleet {
         });
     }
 
-    /// Waits until all agents but `except` see a member in one of these states.
+    /// Waits until all other agents see member `name` in one of `states`.
     #[track_caller]
     pub fn all_see(&self, name: &str, states: &[&str], bound: Duration) {
         eventually(&format!("all see {name} {}", states.join(" or ")), bound, || {
@@ -120,7 +120,7 @@ impl Fleet {
         });
     }
 
-    /// Waits until all agents hold the same settings.
+    /// Waits until all agents have the same settings digest.
     #[track_caller]
     pub fn converged(&self) {
         eventually("all hold the same", LATER, || {
@@ -137,18 +137,18 @@ impl Fleet {
         indices.iter().for_each(|&i| self.0[i].kill());
     }
 
-    /// Adds an agent that is a member already.
+    /// Adds an agent that is already a member.
     pub fn push(&mut self, agent: Agent) {
         self.0.push(agent);
     }
 
-    /// Takes an agent out, so that the others are looked at without it.
+    /// Removes an agent from the fleet, so that later checks skip it. It stays a cluster member.
     pub fn take(&mut self, index: usize) -> Agent {
         self.0.remove(index)
     }
 
-    /// Looks at each agent, and returns the names of those that are not as expected, with what was
-    /// seen.
+    /// Checks each agent. On failure, returns the name and the observed value of each one that
+    /// failed.
     fn each(&self, look: impl Fn(&Agent) -> Result<(), Value>) -> Result<(), Vec<Value>> {
         let named = |agent: &Agent| look(agent).err().map(|seen| json!([agent.name(), seen]));
         let wrong: Vec<_> = self.0.iter().filter_map(named).collect();
@@ -170,10 +170,10 @@ impl DerefMut for Fleet {
     }
 }
 
-/// Leaves agents alone until they have passed on their news. The rest ends at a random moment
-/// between two of their probes.
+/// Sleeps until gossip has died down, ending at a random point of the probe interval.
 ///
-/// While news flow, many packets go to each agent, and its death shows sooner than it usually does.
+/// During gossip each agent receives many packets, so its failure would be detected sooner than
+/// usual.
 pub fn rest() {
     thread::sleep(Duration::from_secs_f64(rand::random_range(3.0..4.0)));
 }

@@ -3,10 +3,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How long a freeze is meant to last.
+/// Intended duration of a freeze.
 const FREEZE: Duration = Duration::from_secs(1);
 
-/// How many freezes may overrun before the test fails.
+/// Maximum number of overlong freezes before the test fails.
 const OVERRUNS_MAX: usize = 20;
 
 /// Counts the freezes that were short enough to assert on.
@@ -21,7 +21,7 @@ pub struct Freezes {
 }
 
 impl Freezes {
-    /// Asks for `count` freezes that each last at most `limit`.
+    /// Requires `count` freezes that each last at most `limit`.
     pub fn new(count: usize, limit: Duration) -> Self {
         Self { remaining: count, limit, overruns: Vec::new() }
     }

@@ -1,4 +1,4 @@
-//! What root does for an agent, as a process of the test.
+//! Runs the privileged helper as a child process of a test.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,7 +13,7 @@ use crate::netlab::Namespace;
 use crate::patience::{SOON, until};
 use crate::{Agent, command};
 
-/// The process `peerage hands` beside an agent. It dies with the test that started it.
+/// A `peerage helper` process for one agent. It dies with the test that started it.
 #[derive(Debug)]
 pub struct Hands {
     socket: PathBuf,
@@ -22,24 +22,24 @@ pub struct Hands {
     child: Option<Child>,
 }
 
-/// A host of a lab, with one folder of its own. All other files are those of this machine.
+/// A lab host with one private directory. All other files are shared with this machine.
 #[derive(Debug)]
 pub struct Host {
-    /// Its network.
+    /// The host's network namespace.
     pub network: Arc<Namespace>,
-    /// Where the test finds that folder.
+    /// The real path of the private directory.
     pub folder: PathBuf,
-    /// Where the hands find it.
+    /// The path at which the helper sees that directory.
     pub seen_as: PathBuf,
 }
 
 impl Hands {
-    /// Starts it where an agent asks for it, with what it lists.
+    /// Starts a helper on the socket that `agent` expects, with `list` as its allowlist.
     pub fn beside(agent: &Agent, list: &str) -> Self {
         Self::on(None, agent, list)
     }
 
-    /// As [`Hands::beside`], on a host of a lab.
+    /// Like [`Hands::beside`], on a lab host.
     pub fn on(host: Option<Host>, agent: &Agent, list: &str) -> Self {
         let (socket, file) = (agent.file("hands.sock"), agent.file("hands.toml"));
         let mut hands = Self { socket, list: file, host, child: None };
@@ -48,7 +48,7 @@ impl Hands {
         hands
     }
 
-    /// Lists something else from now on.
+    /// Replaces the allowlist.
     pub fn list(&self, list: &str) {
         let new = self.list.with_extension("new");
         fs::write(&new, list).expect("a folder of the test can be written");
@@ -57,9 +57,9 @@ impl Hands {
         fs::rename(&new, &self.list).expect("a folder of the test can be written");
     }
 
-    /// Starts it again, and waits until it listens.
+    /// Starts the process and waits until it listens.
     pub fn start(&mut self) {
-        // The socket of an earlier run would look as if it listened.
+        // A stale socket would make the wait below succeed too early.
         let _ = fs::remove_file(&self.socket);
         let mut hands = command::peerage();
         hands.arg("hands").arg("--config").arg(&self.list).arg("--listen").arg(&self.socket);
@@ -73,7 +73,7 @@ impl Hands {
         until("it listens", SOON, || self.socket.exists(), |exists| *exists);
     }
 
-    /// Kills it, and not what it runs.
+    /// Kills the helper, but not the commands that it started.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill().expect("a child can be killed");
@@ -89,7 +89,8 @@ impl Drop for Hands {
 }
 
 impl Agent {
-    /// Why a document is not in use on this node, as `settings status` tells; null where it is.
+    /// Returns the reason that `settings status` gives for a document not being applied on this
+    /// node, or null if it is applied.
     pub fn why_not_in_use(&self, path: &str) -> Value {
         let told = self.cli(&["settings", "status", path, "--json"]).exits(0).json();
         let own = told.as_array().into_iter().flatten().find(|node| node["name"] == self.name());

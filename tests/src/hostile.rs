@@ -1,5 +1,5 @@
-//! A member that was taken over: its agent is stopped, and somebody else speaks with its key. The
-//! others still hold it for a member, and what it may do to them is what tests here try.
+//! Simulates a compromised member: its agent is stopped and the test uses its key. The other nodes
+//! still trust it, so tests can check what damage it can do.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -27,19 +27,19 @@ use tokio::sync::mpsc;
 
 use crate::Agent;
 
-/// How many datagrams of the others wait until the hostile member looks at them.
+/// Capacity of the queue of received datagrams.
 const DATAGRAMS_MAX: usize = 4096;
 
-/// What a hostile member answers to members that dial it.
+/// How a compromised member responds to incoming connections.
 #[derive(Debug, Clone)]
 pub enum Manner {
-    /// It lets them in.
+    /// Accepts them.
     Welcomes,
-    /// It refuses them so.
+    /// Rejects them with this refusal.
     Refuses(Refusal),
 }
 
-/// A hostile member, for as long as this lives.
+/// A compromised member, active until dropped.
 pub struct Hostile {
     runtime: Runtime,
     mesh: Mesh,
@@ -52,10 +52,10 @@ pub struct Hostile {
 }
 
 impl Hostile {
-    /// Stops a member's agent and speaks with its key, at its address.
+    /// Kills a member's agent and impersonates it with its key, at its address.
     ///
     /// # Panics
-    /// When the agent is no member, or its key does not read.
+    /// If the agent is not a member or its key cannot be read.
     pub fn takes_over(agent: &mut Agent, manner: Manner) -> Self {
         let (status, members) = (agent.status(), agent.members());
         let id = status["datacenter"]["id"].as_str().map(str::parse);
@@ -89,7 +89,8 @@ impl Hostile {
         let manner = Arc::new(Mutex::new(manner));
         let gate = Liar { hello, manner: manner.clone(), dialled: dialled.clone() };
         let mut runtime = Builder::new_multi_thread();
-        // The others run on hosts of their own, where it takes no processor time from them.
+        // In reality the other nodes run on separate hosts, where the attacker takes no CPU time
+        // from them.
         runtime.worker_threads(1).on_thread_start(yield_to_others);
         let runtime = runtime.enable_all().build().expect("a runtime starts");
         let mut router = Router::new();
@@ -103,63 +104,63 @@ impl Hostile {
         Self { runtime, mesh, key, datacenter, others, manner, dialled, datagrams }
     }
 
-    /// Answers members that dial it so from now on.
+    /// Changes the response to incoming connections.
     pub fn turn(&self, manner: Manner) {
         *self.manner.lock().unwrap_or_else(PoisonError::into_inner) = manner;
     }
 
-    /// The key with which it speaks.
+    /// Returns the member's key.
     pub fn key(&self) -> &Keypair {
         &self.key
     }
 
-    /// The Data Center.
+    /// Returns the cluster ID.
     pub fn datacenter(&self) -> DataCenterId {
         self.datacenter
     }
 
-    /// Its connections. They are used in [`Hostile::run`] or [`Hostile::begin`].
+    /// Returns the mesh. Use it inside [`Hostile::run`] or [`Hostile::begin`].
     pub fn mesh(&self) -> &Mesh {
         &self.mesh
     }
 
-    /// Does something, and waits until it is done.
+    /// Runs a future to completion.
     pub fn run<T>(&self, deed: impl Future<Output = T>) -> T {
         self.runtime.block_on(deed)
     }
 
-    /// Begins something, and does not wait for it.
+    /// Spawns a future without waiting for it.
     pub fn begin(&self, deed: impl Future<Output = ()> + Send + 'static) {
         drop(self.runtime.spawn(deed));
     }
 
-    /// The datagrams that the others have sent it since the last time.
+    /// Returns the datagrams received since the last call.
     pub fn heard(&mut self) -> Vec<Datagram> {
         std::iter::from_fn(|| self.datagrams.try_recv().ok()).collect()
     }
 
-    /// How often members dialled it.
+    /// Returns the number of incoming connection attempts.
     pub fn dialled(&self) -> u64 {
         self.dialled.load(Ordering::Relaxed)
     }
 
-    /// The members besides it.
+    /// Returns the other members.
     pub fn others(&self) -> &[NodeId] {
         &self.others
     }
 
-    /// Makes sure of a connection with each other member.
+    /// Connects to every other member.
     ///
     /// # Panics
-    /// When one does not let it in.
+    /// If one rejects the connection.
     pub fn connect(&self) {
         self.try_connect().expect("it is a member");
     }
 
-    /// Dials each other member that it has no connection with.
+    /// Dials each other member that is not connected yet.
     ///
     /// # Errors
-    /// That of the first dial that fails.
+    /// The error of the first dial that fails.
     pub fn try_connect(&self) -> Result<(), DialError> {
         self.others.iter().try_for_each(|node| self.runtime.block_on(self.mesh.connect(*node)))
     }
@@ -170,17 +171,17 @@ impl Hostile {
         self.others.iter().for_each(|node| self.mesh.send_message(*node, kind, message.clone()));
     }
 
-    /// Pushes a frame to each other member. Tells whether any took it on.
+    /// Pushes a frame to every other member. Returns whether it was queued for any.
     pub fn push(&self, frame: &Bytes) -> bool {
         let _here = self.runtime.enter();
         let pushed = self.others.iter().map(|node| self.mesh.push(*node, frame.clone()));
         pushed.fold(false, |any, taken| any | taken)
     }
 
-    /// Settings that it signs and has told nobody yet.
+    /// Returns `count` validly signed changes, without sending them.
     ///
     /// # Panics
-    /// When there are more than a replica holds.
+    /// If they exceed a replica's quota.
     pub fn written(&self, count: usize) -> Vec<SignedChange> {
         let mut replica = Replica::new(self.datacenter, self.key.clone(), Limits::default());
         let actor = Actor { who: "root".into(), via: "socket".into() };
@@ -198,13 +199,14 @@ impl Hostile {
     }
 }
 
-/// The present time, by a right clock.
+/// Returns the current time from the real clock.
 pub fn now() -> Now {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Now { mono: wall, wall_ms: wall.as_millis() as u64 }
 }
 
-/// A change in its envelope, signed alone, as an agent signs it. All of its values are small.
+/// Signs a single change and wraps it in an envelope, as an agent does. Its values must all be
+/// small.
 pub fn signed(change: &Change, key: &Keypair) -> ByteBuf {
     let body = codec::encode(change);
     let hash = Sha256::new().chain_update([0]).chain_update(&body).finalize();
@@ -215,9 +217,9 @@ pub fn signed(change: &Change, key: &Keypair) -> ByteBuf {
     ByteBuf::from([&[1, 1, 0][..], &signature, &length, &body].concat())
 }
 
-/// Gives the present thread the lowest priority.
+/// Gives the current thread the lowest scheduling priority.
 pub fn yield_to_others() {
-    // Where that is not allowed, the test is only harder.
+    // If this fails, the test only becomes stricter.
     let _ = nice(19);
 }
 

@@ -1,40 +1,40 @@
-//! HTTP/2 (RFC 9113), frame by frame: as a client speaks it that means ill, whose requests never end or
-//! who never takes an answer, and as one that looks at every frame.
+//! A frame-level HTTP/2 client (RFC 9113). It can act as an abusive client that never finishes its
+//! requests or never reads responses, and it can inspect individual frames.
 
 use std::io::{self, Read};
 
-/// What every client sends first.
+/// The client connection preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// The kinds of frames (section 6).
+/// Frame types (section 6).
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 
-/// The frame by which a server gives a request up.
+/// The frame type with which a server aborts a request.
 pub const RST_STREAM: u8 = 3;
 
-/// The flags of a frame.
+/// The flag that marks the last frame of a stream.
 pub const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-/// The setting that bounds how much of each answer may come ahead of what is read.
+/// The setting for the initial flow-control window of each stream.
 const INITIAL_WINDOW_SIZE: u16 = 4;
 
-/// How much a connection takes ahead of what is read, unless it says otherwise.
+/// The default flow-control window of a connection, in bytes.
 const WINDOW_BYTES: usize = 65_535;
 
-/// Of which kind the requests are.
+/// The kind of abusive request.
 #[derive(Debug, Clone, Copy)]
 pub enum Ill {
-    /// They send forms that never end.
+    /// Sends a form body that never ends.
     Endless,
-    /// They take nothing of the answer.
+    /// Never accepts any of the response body.
     Unread,
 }
 
-/// All that a client sends on a connection with so many requests.
+/// Returns the bytes that a client sends to open a connection with `count` abusive requests.
 pub fn requests(ill: Ill, count: u32) -> Vec<u8> {
     let mut bytes = PREFACE.to_vec();
     let no_window = [INITIAL_WINDOW_SIZE.to_be_bytes().as_slice(), &[0; 4]].concat();
@@ -65,16 +65,17 @@ pub fn requests(ill: Ill, count: u32) -> Vec<u8> {
 const GET: u8 = 0x82;
 const POST: u8 = 0x83;
 
-/// The page that strangers may ask for.
+/// A page that needs no authentication.
 const SIGN_IN: &str = "/sign-in";
 
-/// All that a client sends to begin a POST whose body is still to come.
+/// Returns the bytes that open a connection and start a POST, without its body.
 pub fn post(path: &str) -> Vec<u8> {
     let head = frame(HEADERS, END_HEADERS, 1, &head(POST, path));
     [PREFACE, &frame(SETTINGS, 0, 0, &[]), &head].concat()
 }
 
-/// The body of that request, and a question that is answered after all that was answered before.
+/// Returns the body for that POST, followed by a PING whose reply marks the end of the earlier
+/// frames.
 pub fn body_and_ping(body: &[u8]) -> Vec<u8> {
     [frame(DATA, END_STREAM, 1, body), frame(PING, 0, 0, &[0; 8])].concat()
 }
@@ -82,7 +83,7 @@ pub fn body_and_ping(body: &[u8]) -> Vec<u8> {
 /// Reads a frame.
 ///
 /// # Errors
-/// The connection broke.
+/// If the connection breaks.
 pub fn read(stream: &mut impl Read) -> io::Result<Frame> {
     let mut head = [0; 9];
     stream.read_exact(&mut head)?;
@@ -95,17 +96,17 @@ pub fn read(stream: &mut impl Read) -> io::Result<Frame> {
 /// A frame that a server has sent.
 #[derive(Debug, Clone, Copy)]
 pub struct Frame {
-    /// Its kind.
+    /// The frame type.
     pub kind: u8,
-    /// Its flags.
+    /// The frame flags.
     pub flags: u8,
-    /// Whether it belongs to a request, and not to the connection.
+    /// Whether the frame belongs to a stream rather than to the connection.
     pub of_request: bool,
-    /// Whether it answers a ping.
+    /// Whether the frame is a PING acknowledgement.
     pub is_pong: bool,
 }
 
-/// The head of a request.
+/// Encodes the header block of a request.
 fn head(method: u8, path: &str) -> Vec<u8> {
     const HTTPS: u8 = 0x87;
     const PATH: u8 = 0x04;

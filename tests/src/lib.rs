@@ -1,16 +1,17 @@
-//! The harness of peerage's tests: real agents as processes, seen from outside.
+//! The black-box test harness: real agents as processes.
 //!
-//! A test starts agents ([`Agent`], [`Fleet`]), talks with them over their sockets ([`Client`]) or
-//! by the command line ([`Ran`]), and waits for states with a bound ([`eventually`]). Every agent
-//! has a temporary folder and a port of its own, dies with the test that started it, and shows the
-//! end of its log when that test fails. None of this knows the agent's code: only its contract.
+//! A test starts agents ([`Agent`], [`Fleet`]), talks to them over their sockets ([`Client`]) or
+//! through the CLI ([`Ran`]), and waits for states with a timeout ([`eventually`]). Every agent has
+//! its own temporary directory and port, dies with the test that started it, and prints the tail of
+//! its log if that test fails. The harness depends only on the agent's public contract, not on its
+//! code.
 //!
-//! [`netlab`] gives agents hosts of their own, on networks that can be cut.
-//! [`hosts`] does the same with whole hosts under systemd, on which the package is installed.
-//! [`acme`] puts a CA, name servers and web servers beside a fleet.
+//! [`netlab`] gives agents their own hosts, on networks that can be partitioned. [`hosts`] does the
+//! same with whole hosts under systemd, with the package installed. [`acme`] adds a CA, name
+//! servers and web servers to a fleet.
 //!
-//! Beside it stands [`sim`], which runs the rules alone, without agents, through thousands of
-//! worlds that go wrong.
+//! [`sim`] runs the sans-IO core alone, without agents, through thousands of simulation runs with
+//! injected faults.
 
 pub mod acme;
 pub mod agent;

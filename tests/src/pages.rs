@@ -1,4 +1,4 @@
-//! HTTPS as a program speaks it to an agent's pages, with the answers as [`crate::client`] reads them.
+//! A minimal HTTPS client for an agent's web port.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -13,30 +13,30 @@ use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, SignatureSch
 
 use crate::Agent;
 
-/// How long an answer may take.
+/// Timeout for a response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A connection to an agent's pages. It takes any certificate.
+/// A TLS connection to an agent's web port that accepts any certificate.
 pub type Secure = StreamOwned<ClientConnection, TcpStream>;
 
-/// Connects to the pages of an agent from this address of loopback, as from another host.
+/// Connects to an agent's web port from the loopback address `from`, to simulate another host.
 ///
 /// # Errors
-/// What the network or TLS says.
+/// If the connection or the TLS setup fails.
 ///
 /// # Panics
-/// The agent serves no pages.
+/// If the agent does not serve the web UI.
 pub fn secure(agent: &Agent, from: Ipv4Addr) -> io::Result<Secure> {
     secure_with(agent, from, b"http/1.1")
 }
 
-/// As [`secure`], with this protocol of ALPN (RFC 7301).
+/// Like [`secure`], with this ALPN protocol (RFC 7301).
 ///
 /// # Errors
-/// What the network or TLS says.
+/// If the connection or the TLS setup fails.
 ///
 /// # Panics
-/// The agent serves no pages.
+/// If the agent does not serve the web UI.
 pub fn secure_with(agent: &Agent, from: Ipv4Addr, protocol: &[u8]) -> io::Result<Secure> {
     let port = agent.status()["web"]["port"].as_u64().expect("the agent serves its pages");
     let to = SocketAddr::from((Ipv4Addr::LOCALHOST, port as u16));
@@ -59,11 +59,10 @@ pub fn secure_with(agent: &Agent, from: Ipv4Addr, protocol: &[u8]) -> io::Result
     Ok(StreamOwned::new(connection, stream))
 }
 
-/// Sends a GET with this header, and returns the stream once the head of the answer and this text have
-/// come.
+/// Sends a GET with an extra header, and returns the stream once `text` has been received.
 ///
 /// # Errors
-/// The connection broke.
+/// If the connection breaks.
 pub fn begin(mut stream: Secure, path: &str, header: &str, text: &str) -> io::Result<Secure> {
     let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{header}\r\n\r\n");
     stream.write_all(request.as_bytes())?;
@@ -78,10 +77,11 @@ pub fn begin(mut stream: Secure, path: &str, header: &str, text: &str) -> io::Re
     Ok(stream)
 }
 
-/// Asks over HTTPS with an api token: `line` is a method and a path. Answers with the status and all of the answer.
+/// Sends an HTTPS request with an API token. `line` is the method and the path. Returns the status
+/// and the raw response.
 ///
 /// # Panics
-/// The agent does not answer.
+/// If the agent does not respond.
 pub fn ask_with_token(agent: &Agent, token: &str, line: &str, body: &str) -> (u16, String) {
     let mut stream = secure(agent, Ipv4Addr::LOCALHOST).expect("it is taken in");
     let head = format!(
@@ -90,12 +90,12 @@ pub fn ask_with_token(agent: &Agent, token: &str, line: &str, body: &str) -> (u1
     );
     write!(stream, "{line} HTTP/1.0\r\nHost: localhost\r\n{head}\r\n\r\n{body}").expect("it reads");
     let mut answer = String::new();
-    // It may hang up without a goodbye.
+    // The agent may close without a TLS close_notify.
     let _ = stream.read_to_string(&mut answer);
     (answer.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("it answers"), answer)
 }
 
-/// Takes any certificate: whom a browser trusts is not the matter here.
+/// A verifier that accepts any certificate, since trust is not under test here.
 #[derive(Debug)]
 struct Anyone(CryptoProvider);
 

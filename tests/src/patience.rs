@@ -1,22 +1,23 @@
-//! Waiting for a state, never for a time: a test polls, and fails with what it saw last.
+//! Polling helpers. Tests wait for a state instead of sleeping, and report the last observed value
+//! on timeout.
 
 use std::fmt::Debug;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How often a state is looked at.
+/// Interval between polls.
 pub const POLL: Duration = Duration::from_millis(10);
 
-/// The bound for what takes some round trips on a busy machine.
+/// Timeout for operations that take a few round trips on a busy machine.
 pub const SOON: Duration = Duration::from_secs(10);
 
-/// The bound for what needs timeouts of the mesh to run out, such as finding a node again.
+/// Timeout for operations that depend on mesh timeouts, such as rediscovering a node.
 pub const LATER: Duration = Duration::from_secs(45);
 
-/// Looks until the state is there, and returns it with no further wait.
+/// Polls until the check returns `Ok`, and returns that value.
 ///
 /// # Panics
-/// When `bound` has passed, with the last answer: what was seen instead.
+/// On timeout, with the last error.
 #[track_caller]
 pub fn eventually<T, E: Debug>(
     what: &str,
@@ -35,7 +36,7 @@ pub fn eventually<T, E: Debug>(
     }
 }
 
-/// Looks until `right` holds for what is seen. A failure shows what was seen last.
+/// Polls until the observed value satisfies the predicate, and returns it.
 ///
 /// # Panics
 /// As [`eventually`].

@@ -1,38 +1,39 @@
-//! Ports that stay with an agent while it is stopped.
+//! Port reservations that survive an agent's restart.
 //!
-//! A port that the kernel chose is free again as soon as its agent ends, and an agent of another test may
-//! get it before the restart. So agents listen below the ports that the kernel hands out, and tests agree
-//! among each other on who has which.
+//! An ephemeral port is freed as soon as its agent exits, and another test's agent may take it
+//! before the restart. Agents therefore listen below the ephemeral range, and tests coordinate
+//! through locks.
 
 use std::fs;
 use std::ops::Range;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Linux hands out ports from 32,768 on, unless `net.ipv4.ip_local_port_range` says otherwise.
+/// Ports below Linux's default ephemeral range (`net.ipv4.ip_local_port_range`), which starts at
+/// 32,768.
 const PORTS: Range<u16> = 10_000..32_768;
 
-/// A port for the mesh of an agent, and the next one for its pages. No other test on this host gets them
+/// Two consecutive ports, for an agent's mesh and web UI. No other test on this host gets them
 /// until this is dropped.
 #[derive(Debug)]
 pub struct Reserved {
     port: u16,
-    /// Only one socket can have an abstract name, and the name ends with its process.
+    /// An abstract socket name used as a lock. It is released when the process exits.
     _lock: UnixDatagram,
 }
 
 impl Reserved {
-    /// Reserves two ports that no program uses.
+    /// Reserves two unused ports.
     ///
     /// # Panics
-    /// When nearly all ports are taken.
+    /// If nearly all ports are taken.
     pub fn any() -> Self {
         (0..1_000)
             .find_map(|_| Self::at(rand::random_range(PORTS) / 2 * 2))
             .expect("a port is free")
     }
 
-    /// The first of the two ports.
+    /// Returns the first of the two ports.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -44,8 +45,8 @@ impl Reserved {
     }
 }
 
-/// Asks the kernel's tables. A socket that tried the port could live on for a moment in a child that
-/// another thread starts.
+/// Checks the kernel's socket tables. A trial bind could briefly survive in a child that another
+/// thread forks.
 fn is_bound(protocol: &str, port: u16) -> bool {
     let suffix = format!(":{port:04X}");
     ["", "6"].iter().any(|version| {

@@ -1,49 +1,49 @@
-//! What the kernel knows of a process.
+//! Process statistics from `/proc`.
 
 use std::fs;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// The kernel's unit of processor time in `/proc`, on every Linux that has been built for years.
+/// The unit of CPU time in `/proc` (`USER_HZ`), the same on every recent Linux.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// The processor time that a process has used, in seconds.
+/// Returns the CPU time that a process has used, in seconds.
 pub fn cpu_seconds(pid: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The name may hold spaces, and ends with the last parenthesis.
+    // The command name may contain spaces, and ends at the last parenthesis.
     let fields = stat.rsplit(')').next().unwrap_or_default();
     let ticks = fields.split_whitespace().skip(11).take(2);
     ticks.filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / TICKS_PER_SECOND
 }
 
-/// The memory that a process holds, in bytes.
+/// Returns the resident set size of a process, in bytes.
 pub fn rss_bytes(pid: u32) -> f64 {
     let kilobytes = field(&format!("/proc/{pid}/status"), "VmRSS:");
     kilobytes * 1024.0
 }
 
-/// The memory that a process holds and that is in no file, in bytes.
+/// Returns the anonymous resident memory of a process, in bytes.
 pub fn own_bytes(pid: u32) -> f64 {
     field(&format!("/proc/{pid}/status"), "RssAnon:") * 1024.0
 }
 
-/// How often the main thread of a process has slept, and so was woken.
+/// Returns the number of voluntary context switches of a process's main thread.
 pub fn wake_ups(pid: u32) -> f64 {
     field(&format!("/proc/{pid}/status"), "voluntary_ctxt_switches:")
 }
 
-/// What a process has made the kernel write to disks so far, in bytes.
+/// Returns the bytes that a process has written to storage.
 pub fn written_bytes(pid: u32) -> f64 {
     field(&format!("/proc/{pid}/io"), "write_bytes:")
 }
 
-/// What the network of a process has carried, in and out, with all headers. The loopback does not
-/// count.
+/// Returns the bytes sent and received in a process's network namespace, including headers and
+/// excluding loopback.
 pub fn network_bytes(pid: u32) -> f64 {
     carried(pid, 0)
 }
 
-/// The same in packets.
+/// Like [`network_bytes`], in packets.
 pub fn network_packets(pid: u32) -> f64 {
     carried(pid, 1)
 }
@@ -52,8 +52,8 @@ fn carried(pid: u32, figure: usize) -> f64 {
     let text = fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
     let cards = text.lines().filter_map(|line| line.split_once(':'));
     let cards = cards.filter(|(card, _)| card.trim() != "lo");
-    // A line has eight figures of what came in, then those of what went out. The first figure of
-    // each counts bytes, and the second packets.
+    // A line has eight receive counters, followed by the transmit counters. Each group starts with
+    // bytes, then packets.
     let bytes = cards.flat_map(|(_, figures)| {
         let figures: Vec<_> = figures.split_whitespace().collect();
         [figure, 8 + figure]
@@ -62,10 +62,10 @@ fn carried(pid: u32, figure: usize) -> f64 {
     bytes.sum()
 }
 
-/// Sends a process a signal.
+/// Sends a signal to a process.
 ///
 /// # Panics
-/// When it does not run, or is not ours.
+/// If the process does not exist or may not be signalled.
 pub fn signal(pid: u32, signal: Signal) {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("processes have ids");
     kill_process(pid, signal).expect("a process of ours takes signals");

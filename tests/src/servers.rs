@@ -1,4 +1,4 @@
-//! Servers on the loopback that take mail, HTTP requests and plain text, and keep what they get.
+//! Mock SMTP, HTTP and plain TCP servers on loopback that record what they receive.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -13,29 +13,29 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use crate::patience::{LATER, until};
 
-/// What a server speaks.
+/// The protocol of a mock server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
     /// HTTP/1.1.
     Http,
-    /// The same in TLS.
+    /// HTTP/1.1 over TLS.
     Https,
-    /// SMTP, with STARTTLS for a client that wants it.
+    /// SMTP with optional STARTTLS.
     Smtp,
-    /// SMTP in TLS.
+    /// SMTP over TLS.
     Smtps,
-    /// It only reads.
+    /// Reads plain text and sends nothing.
     Text,
-    /// It writes one line that never ends.
+    /// Sends one line that never ends.
     Endless,
 }
 
-/// A server, until it is dropped.
+/// A mock server, stopped on drop.
 #[derive(Debug)]
 pub struct Server {
-    /// Its port.
+    /// The listen port.
     pub port: u16,
-    /// Its certificate for `localhost`, in PEM.
+    /// The server's certificate for `localhost`, in PEM.
     pub certificate: String,
     shared: Arc<Shared>,
 }
@@ -52,7 +52,7 @@ trait Stream: Read + Write {}
 impl<T: Read + Write> Stream for T {}
 
 impl Server {
-    /// Starts one.
+    /// Starts a server on a free port.
     pub fn start(protocol: Protocol) -> Self {
         let made =
             rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("it is a name");
@@ -83,17 +83,17 @@ impl Server {
         Self { port, certificate, shared }
     }
 
-    /// While it is away, it hangs up on all callers.
+    /// Simulates an outage, during which new connections are closed immediately.
     pub fn set_away(&self, is_away: bool) {
         self.shared.is_away.store(is_away, SeqCst);
     }
 
-    /// All that the client said, for each mail, request or text that it took.
+    /// Returns what the client sent, one entry per mail, request or text.
     pub fn got(&self) -> Vec<String> {
         self.shared.got.lock().expect("no thread fails with it").clone()
     }
 
-    /// Waits for the first of these that has all of these words.
+    /// Waits for the first received entry that contains all of `words`, and returns it.
     #[track_caller]
     pub fn gets(&self, words: &[&str]) -> String {
         let fits = |one: &String| words.iter().all(|word| one.contains(word));
@@ -106,7 +106,7 @@ impl Server {
         got.into_iter().find(fits).expect("it was just found")
     }
 
-    /// How often it got these words.
+    /// Counts the occurrences of `words` in everything received.
     pub fn count(&self, words: &str) -> usize {
         self.got().concat().matches(words).count()
     }
@@ -115,7 +115,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.shared.is_over.store(true, SeqCst);
-        // This wakes the thread that listens.
+        // Wakes the accept thread.
         let _ = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port));
     }
 }
@@ -169,7 +169,7 @@ impl Shared {
                 "RCPT" if line.contains("<gone@") => "550 no such user\r\n",
                 "DATA" => {
                     stream.get_mut().write_all(b"354 go on\r\n")?;
-                    // Long lines come in parts (RFC 2045, section 6.7).
+                    // Undo the soft line breaks of quoted-printable (RFC 2045, section 6.7).
                     self.keep(
                         said.clone() + &read_up_to(&mut stream, "\r\n.\r\n")?.replace("=\r\n", ""),
                     );

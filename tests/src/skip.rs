@@ -1,4 +1,5 @@
-//! What a test of the second tier does when it cannot run.
+//! Handles system tests (the second tier) that cannot run, because a dependency is missing or the
+//! machine lacks a feature.
 //!
 //! libtest counts a test that returns early as passed, so both cases fail by default.
 

@@ -1,23 +1,22 @@
-//! How long tests run that prove something by how long it holds: a short form, and a long one on
-//! request.
+//! Durations of soak tests, which are short by default and long on request.
 
 use std::time::Duration;
 
-/// The variable that asks for the long form, and says for how many seconds at most.
+/// Environment variable that enables long soak tests and sets their maximum duration in seconds.
 const VARIABLE: &str = "PEERAGE_TESTS_SOAK";
 
-/// How long a state is held: `short` in a plain test run, up to `long` where the soak is asked for.
+/// Returns the duration of a soak test: `short` by default, and up to `long` if requested.
 ///
 /// # Panics
-/// When the variable is no number of seconds.
+/// If the variable is not a number of seconds.
 pub fn lasting(short: Duration, long: Duration) -> Duration {
     seconds(VARIABLE).map_or(short, |seconds| long.min(seconds).max(short))
 }
 
-/// For how many seconds a variable asks; `None` where it is not set.
+/// Reads a duration in seconds from an environment variable. Returns `None` if it is unset.
 ///
 /// # Panics
-/// When the variable is no number of seconds.
+/// If the value is not a number.
 pub fn seconds(variable: &str) -> Option<Duration> {
     let seconds = std::env::var(variable).ok().filter(|seconds| !seconds.is_empty())?;
     let seconds = seconds.parse();

@@ -1,5 +1,5 @@
-//! Hosts without an invitation that attack an agent. The benches measure under these attacks, and
-//! the tests check that an agent holds out.
+//! Denial-of-service attacks on an agent by unauthenticated peers, for benchmarks and resilience
+//! tests.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -21,40 +21,41 @@ use tokio::time::{sleep, timeout};
 
 use crate::Agent;
 
-/// The address of strangers that have only one; no agent of the tests has it.
+/// The source address of single-source attacks. No test agent uses it.
 pub const STRANGERS_AT: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 66));
 
-/// How many addresses many strangers have: more than the agent has places (256) for callers that
-/// have not said who they are, or for joiners without an invitation, so that each address can hold
-/// one place and all places are taken.
+/// Number of source addresses in a distributed attack. It exceeds the agent's 256 slots for
+/// unauthenticated connections or uninvited joiners, so that one connection per address fills them
+/// all.
 pub const MANY_SOURCES: usize = 320;
 
-/// How many connections strangers hold or begin at once, all together and from each address.
+/// Minimum number of concurrent attack connections in total. `AT_ONCE_EACH` is the minimum per
+/// source.
 const AT_ONCE: usize = 200;
 const AT_ONCE_EACH: usize = 2;
 
-/// How long a connection that is not let in waits until it tries again.
+/// Delay before an attacker reconnects.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What strangers do.
+/// A kind of attack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Attack {
-    /// They hold as many connections on the join protocol as they can, and say nothing.
+    /// Holds as many idle join-protocol connections as possible.
     Silence,
-    /// They hold as many connections, and send on each what its windows take.
+    /// Holds as many connections as possible and fills their flow-control windows.
     Windows,
-    /// They begin handshakes and hang up, as fast as they can.
+    /// Connects and disconnects as fast as possible.
     Handshakes,
-    /// They ask to join by an invitation that they made up.
+    /// Sends join requests with a forged invitation.
     Requests,
 }
 
 impl Attack {
-    /// All of them.
+    /// All kinds of attack.
     pub const ALL: [Self; 4] = [Self::Silence, Self::Windows, Self::Handshakes, Self::Requests];
 }
 
-/// An attack that goes on until this is dropped.
+/// A running attack, stopped on drop.
 #[derive(Debug)]
 pub struct UnderWay {
     stop: watch::Sender<bool>,
@@ -63,16 +64,16 @@ pub struct UnderWay {
 }
 
 impl UnderWay {
-    /// Begins an attack on an agent, from so many addresses.
+    /// Starts an attack on an agent from `sources` addresses.
     ///
     /// # Panics
-    /// When the agent does not answer, or there are more sources than addresses for them.
+    /// If the agent does not respond, or there are not enough source addresses.
     pub fn begin(attack: Attack, sources: usize, agent: &Agent) -> Self {
         let port = agent.port().expect("the agent runs");
         Self::begin_at(attack, sources, agent, (Ipv4Addr::LOCALHOST, port).into())
     }
 
-    /// Begins an attack on an agent that is reached at this address.
+    /// Starts an attack on an agent at `address`.
     ///
     /// # Panics
     /// As [`UnderWay::begin`].
@@ -91,7 +92,7 @@ impl UnderWay {
         Self { stop, begun, thread: Some(thread) }
     }
 
-    /// How many connections came up so far.
+    /// Returns the number of connections established so far.
     pub fn connections(&self) -> u64 {
         self.begun.load(Ordering::Relaxed)
     }
@@ -131,14 +132,14 @@ async fn go_on(
     let _ = stopped.wait_for(|stopped| *stopped).await;
 }
 
-/// What a stranger does with one connection.
+/// Runs the attack on one connection.
 async fn act(attack: Attack, connection: &Connection) {
     match attack {
         Attack::Silence => drop(connection.closed().await),
         Attack::Windows => {
             let fill = async {
                 let (mut send, _recv) = connection.open_bi().await?;
-                // The first bytes are an empty frame, which the agent refuses; it does not take the
+                // The first bytes are an empty frame, which the agent rejects without reading the
                 // rest.
                 send.write_all(&vec![0; 4 * 1024 * 1024]).await?;
                 Ok::<_, Box<dyn std::error::Error>>(())
@@ -177,21 +178,21 @@ fn made_up() -> JoinRequest {
     }
 }
 
-/// Lets this process have as many sockets as the host allows it: the usual bound of a shell is 1,024,
-/// and strangers of several tests at once have more.
+/// Raises the file descriptor limit to the hard limit. Concurrent tests need more sockets than the
+/// usual 1,024.
 fn allow_sockets() {
     let limit = getrlimit(Resource::Nofile);
     let all = Rlimit { current: limit.maximum, ..limit };
     setrlimit(Resource::Nofile, all).expect("a process may have what its hard limit says");
 }
 
-/// The address of one stranger of many; the first is [`STRANGERS_AT`].
+/// Returns the `n`th source address. The first is [`STRANGERS_AT`].
 fn source(n: usize) -> IpAddr {
     let [high, low] = u16::try_from(n).expect("127.66/16 has as many addresses").to_be_bytes();
     if n == 0 { STRANGERS_AT } else { Ipv4Addr::new(127, 66, high, low).into() }
 }
 
-/// A node of no Data Center, with a key that it just made up.
+/// Starts the mesh of a node with a random key that belongs to no cluster.
 fn stranger(at: IpAddr) -> Mesh {
     let key = Keypair::from_seed(rand::random());
     let underlay = Underlay::bind((at, 0).into()).expect("loopback has all of 127/8");

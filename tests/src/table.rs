@@ -1,8 +1,8 @@
-//! The one table: a row per figure, a column per size.
+//! A benchmark result table, with a row per measurement and a column per cluster size.
 
 use std::fmt;
 
-/// Figures by row and size. Rows are shown in the order in which they came.
+/// Results by row and cluster size. Rows are displayed in insertion order.
 #[derive(Debug)]
 pub struct Table {
     sizes: Vec<usize>,
@@ -10,12 +10,12 @@ pub struct Table {
 }
 
 impl Table {
-    /// An empty table with a column for each of these sizes.
+    /// Creates an empty table with a column for each size.
     pub fn new(sizes: &[usize]) -> Self {
         Self { sizes: sizes.to_vec(), rows: Vec::new() }
     }
 
-    /// Fills a cell. A row that is new comes last; a size without a column is not shown.
+    /// Sets a cell, appending the row if it is new. A size without a column is ignored.
     pub fn set(&mut self, row: &str, size: usize, figure: String) {
         let at = self.rows.iter().position(|(name, _)| name == row).unwrap_or_else(|| {
             self.rows.push((row.to_owned(), vec!["-".to_owned(); self.sizes.len()]));

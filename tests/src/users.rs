@@ -1,4 +1,4 @@
-//! Users of a host, as the kernel tells them apart at a socket, and how one of them can be a burden.
+//! Acts as different local users on an agent's socket, including abusive ones.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -17,26 +17,27 @@ use crate::client::{Answer, Connection};
 use crate::patience::SOON;
 use crate::{Agent, Ran, binary, command, skipped};
 
-/// The first of the ids that our users have; no other user has them.
+/// The first UID of the test users, in a range that real users do not have.
 const FIRST: u32 = 61_000;
 
-/// A user without any rights on this host, or root.
+/// An unprivileged local user, or root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct User(u32);
 
 impl User {
-    /// Root, who these tests run as.
+    /// Root, which these tests run as.
     pub const ROOT: Self = Self(0);
 
-    /// One of many users without rights; `None` where this process cannot be anyone else.
+    /// Returns the `number`th unprivileged user, or `None` if this process is not root.
     pub fn nth(number: u32) -> Option<Self> {
         rustix::process::geteuid().is_root().then_some(Self(FIRST + number))
     }
 
-    /// Lets all users get to the agent's socket and, for [`User::cli`], to a copy of the binary.
+    /// Makes the agent's socket and, for [`User::cli`], a copy of the binary accessible to all
+    /// users.
     ///
     /// # Panics
-    /// When the folder of a test cannot be written.
+    /// If the test's directory cannot be written.
     pub fn let_all_in(agent: &Agent) {
         let binary = agent.file("peerage");
         fs::copy(binary::peerage(), &binary).expect("the binary can be copied");
@@ -47,12 +48,12 @@ impl User {
     /// Connects as this user.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If switching the user or connecting fails.
     pub fn connect(self, socket: &Path) -> io::Result<UnixStream> {
         if self == Self::ROOT {
             return UnixStream::connect(socket);
         }
-        // A thread of its own, since only the thread that connects becomes someone else.
+        // Use a separate thread, so that only that thread changes its credentials.
         thread::scope(|scope| {
             let connecting = scope.spawn(|| {
                 let (uid, gid) = (Uid::from_raw(self.0), Gid::from_raw(self.0));
@@ -65,14 +66,13 @@ impl User {
         })
     }
 
-    /// Opens so many connections, and sends nothing. Connections that are refused at once are left
-    /// out.
+    /// Opens idle connections. Those that are refused immediately are omitted.
     pub fn idle(self, agent: &Agent, connections: usize) -> Vec<UnixStream> {
         let socket = agent.socket();
         (0..connections).filter_map(|_| self.connect(&socket).ok()).collect()
     }
 
-    /// Sends this request on so many connections, and reads no answer.
+    /// Sends a GET for `path` on `times` connections, without reading the responses.
     pub fn unread(self, agent: &Agent, path: &str, times: usize) -> Vec<UnixStream> {
         let request = format!("GET /api/v1/{path} HTTP/1.1\r\nHost: peerage\r\n\r\n");
         let mut open = self.idle(agent, times);
@@ -80,15 +80,15 @@ impl User {
         open
     }
 
-    /// Asks with GET, on a connection of its own.
+    /// Sends a GET request on a new connection.
     ///
     /// # Errors
-    /// The connection broke.
+    /// If the connection fails.
     pub fn get(self, agent: &Agent, path: &str) -> io::Result<Answer> {
         Connection::over(self.connect(&agent.socket())?)?.ask("GET", path, None, &[])
     }
 
-    /// The command line as this user. [`User::let_all_in`] comes first.
+    /// Runs the CLI as this user. Call [`User::let_all_in`] first.
     pub fn cli(self, agent: &Agent, args: &[&str]) -> Ran {
         let mut command = Command::new(agent.file("peerage"));
         command::clean(&mut command);
@@ -103,23 +103,23 @@ pub fn own_name() -> String {
     HostUser::of(uid).map_or_else(|| format!("uid {uid}"), |user| user.name)
 }
 
-/// Whether something has come that was not read.
+/// Returns whether the stream has unread data.
 ///
 /// # Panics
-/// When the socket cannot be set to block or not to.
+/// If its blocking mode cannot be changed.
 pub fn is_answered(stream: &UnixStream) -> bool {
     stream.set_nonblocking(true).expect("a socket is as it was");
     let mut byte = [std::mem::MaybeUninit::uninit()];
     let peeked = rustix::net::recv(stream, &mut byte, rustix::net::RecvFlags::PEEK);
     stream.set_nonblocking(false).expect("a socket is as it was");
-    // No byte at the end of the stream is no answer.
+    // EOF does not count as a response.
     matches!(peeked, Ok((_, 1..)))
 }
 
-/// The first line that comes; empty where none does.
+/// Reads the first line, or returns an empty string if none arrives.
 ///
 /// # Panics
-/// When the connection takes no timeout.
+/// If the read timeout cannot be set.
 pub fn first_line(mut stream: &UnixStream) -> String {
     stream.set_read_timeout(Some(SOON)).expect("a socket is as it was");
     let mut line = Vec::new();
@@ -130,8 +130,8 @@ pub fn first_line(mut stream: &UnixStream) -> String {
     String::from_utf8(line).expect("a socket is as it was")
 }
 
-/// An agent that other users of this host reach. `None`, with a word on it, where there can be
-/// none.
+/// Starts an agent that other local users can reach. Prints a skip notice and returns `None` if
+/// this process is not root.
 pub fn open_agent() -> Option<Agent> {
     if User::nth(0).is_none() {
         skipped("only root can be other users of the host");

@@ -1,25 +1,25 @@
-//! What nodes say of each other's life, from some moment on.
+//! Collects the member state changes that agents report in their event streams.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::agent::Agent;
 
-/// How long an agent may take to tell what it knows.
+/// Timeout for reading an event.
 const TELLS: Duration = Duration::from_secs(10);
 
-/// One node's word on another one.
+/// A state change of one node, as reported by another.
 #[derive(Debug, Clone)]
 pub struct Verdict {
-    /// The node that says it.
+    /// The reporting node.
     pub by: String,
-    /// The node that it is about.
+    /// The node whose state changed.
     pub of: String,
     /// `alive`, `suspect`, `down`, `stopped`.
     pub kind: String,
-    /// When, as the agent wrote it.
+    /// The agent's timestamp.
     pub at: String,
-    /// Why.
+    /// The event message.
     pub message: String,
 }
 
@@ -29,7 +29,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// The verdicts of some agents since this was made.
+/// The state changes that some agents have reported since this value was created.
 #[derive(Debug)]
 pub struct Verdicts {
     /// The last event that was read, by agent.
@@ -38,7 +38,7 @@ pub struct Verdicts {
 }
 
 impl Verdicts {
-    /// Begins with what happens from now on.
+    /// Starts collecting, ignoring earlier events.
     pub fn from_now(agents: &[Agent]) -> Self {
         let mut verdicts = Self { read: vec![None; agents.len()], all: Vec::new() };
         verdicts.read(agents);
@@ -46,11 +46,11 @@ impl Verdicts {
         verdicts
     }
 
-    /// Reads what was added since the last time, of the same agents. An agent keeps some thousand
-    /// events: where more may happen this must be asked in between.
+    /// Reads the new events of the same agents. An agent keeps only a few thousand, so call this
+    /// often enough.
     ///
     /// # Panics
-    /// When an agent does not answer, or no longer keeps the events since the last time.
+    /// If an agent does not respond, or has dropped events since the last call.
     #[track_caller]
     pub fn read(&mut self, agents: &[Agent]) -> &[Verdict] {
         for (agent, last) in agents.iter().zip(&mut self.read) {
@@ -75,20 +75,20 @@ impl Verdicts {
         &self.all
     }
 
-    /// The agent of this index was started anew, and counts its events from the start.
+    /// Resets the position for a restarted agent, whose event IDs start over.
     pub fn restarted(&mut self, index: usize) {
         self.read[index] = None;
     }
 
-    /// The verdicts of this kind among those that were read.
+    /// Returns the collected events of this kind.
     pub fn of_kind(&self, kind: &str) -> Vec<&Verdict> {
         self.all.iter().filter(|verdict| verdict.kind == kind).collect()
     }
 
-    /// Checks that nobody was called down.
+    /// Asserts that no node was declared down.
     ///
     /// # Panics
-    /// When somebody was, with who said so and why.
+    /// If one was. The message names the reporter and the reason.
     #[track_caller]
     pub fn nobody_is_down(&mut self, agents: &[Agent]) {
         self.read(agents);

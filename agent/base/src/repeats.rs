@@ -1,4 +1,4 @@
-//! Lines of the log that would repeat for as long as a peer goes on: the rule is
+//! Rate limiting of log lines that a peer could trigger indefinitely. The policy is in
 //! `peerage_types::repeats`.
 
 use std::sync::Mutex;
@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use peerage_types::repeats::{Repeated, Repeats};
 use tokio::time::Instant;
 
-/// Lines of one kind, told apart by a key.
+/// A throttle for one kind of log line, applied separately per key.
 #[derive(Debug)]
 pub struct Lines<K> {
     start: Instant,
@@ -14,17 +14,18 @@ pub struct Lines<K> {
 }
 
 impl<K: Ord> Lines<K> {
-    /// Lines of which none was said yet.
+    /// Creates a throttle with the default key limit.
     pub fn new() -> Self {
         Self { start: Instant::now(), repeats: Mutex::default() }
     }
 
-    /// The same, of which `keys_max` are told apart.
+    /// Creates a throttle that tracks at most `keys_max` keys.
     pub fn of(keys_max: usize) -> Self {
         Self { start: Instant::now(), repeats: Mutex::new(Repeats::of(keys_max)) }
     }
 
-    /// Counts a line. Returns `Some` if the line is to be written, with what to put behind it.
+    /// Records an occurrence. Returns `Some` if the line should be logged, with the repeat count to
+    /// append.
     pub fn come(&self, key: K) -> Option<Repeated> {
         let now = self.start.elapsed();
         self.repeats.lock().expect("nothing panics while it is held").comes(key, now)

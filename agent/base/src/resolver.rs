@@ -1,10 +1,9 @@
-//! Looks up the names among the addresses of nodes.
+//! A caching resolver for the host names in node addresses.
 //!
-//! Names are looked up when they are used, by the host's own resolver, which knows `/etc/hosts` and
-//! DNS. An answer is used for [`FRESH_FOR`], and longer where nothing newer is known: an old answer
-//! is used at once while a newer one is fetched, so a name server that is out of reach makes no
-//! known node unreachable. A caller waits at most [`WAIT_MAX`], and a caller that cannot wait uses
-//! what is known.
+//! Names are resolved on use by the system resolver (`/etc/hosts` and DNS). A result is fresh for
+//! [`FRESH_FOR`]. After that it is still served while a refresh runs (stale-while-revalidate), so a
+//! DNS outage does not make known nodes unreachable. A caller waits at most [`WAIT_MAX`], and one
+//! that cannot wait uses the cache.
 
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
@@ -22,48 +21,47 @@ use peerage_types::links::{NAMES_MAX, leads_to_a_host};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
-/// How long an answer is used before it is fetched anew.
+/// Time after which a cached result is refreshed.
 const FRESH_FOR: Duration = Duration::from_secs(30);
 
-/// How long after a failed lookup the next may begin.
+/// Minimum interval before a failed lookup is retried.
 const FAILED_FOR: Duration = Duration::from_secs(5);
 
-/// How long after a lookup the next may begin, if nobody was reached at its answer.
+/// Minimum interval between lookups of a name whose cached addresses are unreachable.
 const DOUBTED_FOR: Duration = Duration::from_secs(2);
 
-/// How long the user of a name waits where no answer is known.
+/// Maximum wait for a name that is not cached.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// How many addresses of one name are used.
+/// Maximum number of addresses used per name.
 const ANSWERS_MAX: usize = 4;
 
-/// How many names are kept. Where there are more, the name that was not used for longest is
-/// forgotten.
+/// Maximum number of cached names. The least recently used is evicted.
 const KEPT_MAX: usize = 1024;
 
-/// How many lookups are under way at once; each holds a thread until the host's resolver answers.
+/// Maximum number of concurrent lookups. Each blocks a thread until the system resolver returns.
 const LOOKUPS_MAX: usize = 4;
 
-/// What a lookup finds.
+/// The result of a lookup.
 pub type Found = io::Result<Vec<IpAddr>>;
 
-/// A lookup under way.
+/// A pending lookup.
 pub type Looking = Pin<Box<dyn Future<Output = Found> + Send>>;
 
-/// A function that looks up a name: the host's resolver, or that of a simulation.
+/// A lookup function: the system resolver, or a simulated one.
 pub type Lookup = dyn Fn(&HostName) -> Looking + Send + Sync;
 
-/// Why a name leads nowhere here.
+/// A host name could not be resolved.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{name} does not resolve: {cause}")]
 pub struct Unresolved {
     /// The name.
     pub name: HostName,
-    /// What the resolver says.
+    /// The resolver's error message.
     pub cause: Arc<str>,
 }
 
-/// Where names lead; clones share what is known.
+/// A caching name resolver. Clones share the cache.
 #[derive(Clone)]
 pub struct Resolver(Arc<Shared>);
 
@@ -73,18 +71,18 @@ struct Shared {
     turns: Arc<Semaphore>,
 }
 
-/// What is known of a name.
+/// The cache entry for one name.
 #[derive(Debug)]
 struct Entry {
-    /// The last answer, at most [`ANSWERS_MAX`]; empty where there was none yet.
+    /// The last resolved addresses, at most [`ANSWERS_MAX`]; empty until a lookup succeeds.
     answer: Vec<IpAddr>,
-    /// Why the last lookup failed, where it did.
+    /// The error of the last lookup, if it failed.
     failure: Option<Arc<str>>,
     /// When the last lookup ended.
     asked: Option<Instant>,
     /// When the name was last used.
     used: Instant,
-    /// Closes when the lookup under way ends; none where none is under way.
+    /// Closes when the in-flight lookup ends; `None` if there is none.
     under_way: Option<watch::Receiver<()>>,
 }
 
@@ -93,14 +91,14 @@ impl Entry {
         Self { answer: Vec::new(), failure: None, asked: None, used: now, under_way: None }
     }
 
-    /// Whether the next lookup may begin. A good answer holds for `good_for`.
+    /// Returns whether a new lookup should start. A successful result is valid for `good_for`.
     fn is_due(&self, good_for: Duration, now: Instant) -> bool {
         let holds = if self.failure.is_some() { FAILED_FOR } else { good_for };
         self.under_way.is_none() && self.asked.is_none_or(|asked| now >= asked + holds)
     }
 
-    /// Takes in what a lookup found. Addresses that were known before keep their order: servers
-    /// rotate their answers, and a path that works must not look worse for that.
+    /// Stores the result of a lookup. Known addresses keep their order: servers rotate their
+    /// records, which must not demote a working path.
     fn take(&mut self, found: Found) {
         let failure = match found {
             Ok(ips) => {
@@ -128,14 +126,14 @@ impl Entry {
     }
 }
 
-/// What the resolver says, without the words that the standard library puts before it.
+/// Returns the resolver's error message without the prefix that the standard library adds.
 fn cause(error: &io::Error) -> String {
     let text = error.to_string();
     text.strip_prefix("failed to lookup address information: ").unwrap_or(&text).to_owned()
 }
 
 impl Resolver {
-    /// The host's resolver.
+    /// Returns a resolver backed by the system resolver.
     pub fn system() -> Self {
         Self::of(|name| {
             let name = name.as_str().to_owned();
@@ -146,7 +144,7 @@ impl Resolver {
         })
     }
 
-    /// A resolver for which no name leads anywhere.
+    /// Returns a resolver that fails for every name.
     pub fn none() -> Self {
         Self::of(|_| {
             let error = io::Error::new(io::ErrorKind::NotFound, "no names are known here");
@@ -154,7 +152,7 @@ impl Resolver {
         })
     }
 
-    /// A resolver that looks names up by this function.
+    /// Returns a resolver backed by the function `lookup`.
     pub fn of(lookup: impl Fn(&HostName) -> Looking + Send + Sync + 'static) -> Self {
         Self(Arc::new(Shared {
             lookup: Box::new(lookup),
@@ -163,18 +161,18 @@ impl Resolver {
         }))
     }
 
-    /// Where a name leads: what is known at once, else what is found within [`WAIT_MAX`]. Needs
-    /// tokio's runtime.
+    /// Returns the addresses of a name: from the cache if present, otherwise by waiting up to
+    /// [`WAIT_MAX`] for a lookup. Requires a tokio runtime.
     ///
     /// # Errors
-    /// [`Unresolved`].
+    /// [`Unresolved`] if the lookup fails or times out.
     pub async fn resolve(&self, name: &HostName) -> Result<Vec<IpAddr>, Unresolved> {
         let (answer, under_way) = self.look(name, FRESH_FOR);
         if !answer.is_empty() {
             return Ok(answer);
         }
         if let Some(mut under_way) = under_way {
-            // An error means that the lookup is over, as a change would.
+            // A closed channel also means that the lookup has ended.
             let _ = timeout(WAIT_MAX, under_way.changed()).await;
         }
         let names = self.names();
@@ -188,9 +186,8 @@ impl Resolver {
         }
     }
 
-    /// The IP addresses for which these addresses stand, as far as they are known now, in their
-    /// order; at most [`NAMES_MAX`] names count. Names that are not known, or whose answer is old,
-    /// are looked up meanwhile. Needs tokio's runtime where there are names.
+    /// Resolves `addresses` from the cache only, in order, using at most [`NAMES_MAX`] names.
+    /// Missing or stale names are refreshed in the background, which requires a tokio runtime.
     pub fn known(&self, addresses: &[Address]) -> Vec<SocketAddr> {
         let mut known = Vec::with_capacity(addresses.len());
         let mut names = 0;
@@ -209,13 +206,13 @@ impl Resolver {
         known
     }
 
-    /// To be called where nobody was reached at the addresses of a name: it may lead elsewhere by
-    /// now, and is looked up anew.
+    /// Refreshes a name early. Call it when the name's addresses are unreachable, since they may
+    /// have changed.
     pub fn doubt(&self, name: &HostName) {
         self.look(name, DOUBTED_FOR);
     }
 
-    /// The known answer, and the lookup that is under way. A lookup begins here where it is due.
+    /// Returns the cached addresses and the in-flight lookup, starting one if it is due.
     fn look(
         &self,
         name: &HostName,
@@ -224,8 +221,8 @@ impl Resolver {
         let now = Instant::now();
         let mut names = self.names();
         if !names.contains_key(name) && names.len() >= KEPT_MAX {
-            // A task waits for each name that is being looked up, so those names stay and are
-            // counted.
+            // Never evict a name with an in-flight lookup: each has a task, and the cache limit
+            // bounds those too.
             let idle = names.iter().filter(|(_, entry)| entry.under_way.is_none());
             let oldest = idle.min_by_key(|(_, entry)| entry.used).map(|(name, _)| name.clone());
             let Some(oldest) = oldest else { return (Vec::new(), None) };
@@ -305,7 +302,7 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(21)).await;
         assert_eq!(resolver.resolve(&host).await, Ok(ips(&["192.0.2.2"])));
         assert_eq!(zone.asked(), 2);
-        // The new answer stays while no name server answers any more.
+        // The cached result is still served after lookups start failing.
         zone.forget("pve-1.lan");
         for _ in 0..10 {
             tokio::time::sleep(FRESH_FOR).await;
@@ -319,7 +316,7 @@ mod tests {
         let (resolver, host) = (zone.resolver(), name("nowhere.lan"));
         let error = resolver.resolve(&host).await.unwrap_err();
         assert_eq!(error.to_string(), "nowhere.lan does not resolve: Name or service not known");
-        // The name is not looked up again at once, but after a while.
+        // A failed lookup is retried only after a delay.
         assert!(resolver.resolve(&host).await.is_err());
         assert_eq!(zone.asked(), 1);
         tokio::time::sleep(FAILED_FOR).await;
@@ -345,7 +342,7 @@ mod tests {
         zone.set("many.lan", &all);
         let used = ips(&["2001:db8::1", "192.0.2.1", "192.0.2.2", "192.0.2.3"]);
         assert_eq!(resolver.resolve(&name("many.lan")).await, Ok(used.clone()));
-        // The server rotates its answer, and the order of the known addresses stays.
+        // The server rotates its records, but the known addresses keep their order.
         zone.set("many.lan", &["192.0.2.4", "192.0.2.3", "192.0.2.2", "192.0.2.1", "2001:db8::1"]);
         resolver.doubt(&name("many.lan"));
         tokio::time::sleep(DOUBTED_FOR).await;

@@ -1,21 +1,21 @@
-//! Which process answers on the agent's socket, and what a command says of an agent that hangs or
-//! is not understood.
+//! Identifies the process behind the agent's socket, and builds the errors for an agent that hangs
+//! or sends an invalid response.
 
 use std::time::Duration;
 
 use peerage_api::{ApiError, ErrorCode};
 use tokio::net::UnixStream;
 
-/// What to do about an agent that hangs.
+/// The hint for an agent that hangs.
 pub(super) const HANGING_HINT: &str = "it may be stopped (`kill -CONT`), or wait for its disk; its unit starts \
      it anew after a minute, `systemctl restart peerage` at once";
 
-/// The agent that answers on the socket.
+/// The agent process at the other end of the socket.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Answerer {
-    /// The process that listens, where the kernel tells.
+    /// The listening process, if the kernel reports it.
     pid: Option<i32>,
-    /// Whether the agent was asked to change something.
+    /// Whether the request changes state.
     writes: bool,
 }
 
@@ -25,7 +25,7 @@ impl Answerer {
         Self { pid: pid.filter(|pid| *pid > 0), writes }
     }
 
-    /// What a command says if nothing came from the agent for so long.
+    /// Returns the error for an agent that sent nothing for `silence`.
     pub(super) fn hangs(&self, silence: Duration) -> ApiError {
         let pid = self.pid.map(|pid| format!(" (pid {pid})")).unwrap_or_default();
         let seconds = silence.as_secs();
@@ -44,7 +44,7 @@ impl Answerer {
     }
 }
 
-/// What a command says of an answer that makes no sense.
+/// Returns the error for a response that cannot be parsed.
 pub(super) fn not_understood(error: &serde_json::Error) -> ApiError {
     ApiError::new(ErrorCode::Failed, format!("the agent's answer is not understood: {error}"))
         .hint("is it of another version? `peerage status` and `peerage --version` tell")

@@ -1,4 +1,4 @@
-//! `peerage token`: the tokens by which programs ask in the name of a user.
+//! `peerage token`: API tokens, which let programs act on behalf of a user.
 
 use clap::{Args, Subcommand};
 use peerage_api::Span;
@@ -11,28 +11,29 @@ use super::{Client, Console, Outcome};
 /// Manage API tokens.
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Print a new token, which is never shown again
+    /// Create a token and print it once
     Create(CreateArgs),
     /// List the tokens, without their secrets
     List,
-    /// End a token for good
+    /// Revoke a token permanently
     Revoke {
-        /// Its name, or its id
+        /// The token's name or id
         name: String,
     },
 }
 
 #[derive(Debug, Args)]
 pub struct CreateArgs {
-    /// Its name
+    /// The token's name
     name: String,
-    /// Whose rights it gets
+    /// The user whose permissions the token gets
     #[arg(long, value_name = "NAME")]
     user: String,
-    /// What it may be used for: read (without secrets), secrets, all, or ROLE@PATH; may be repeated [default: read]
+    /// The token's scope: read (without secrets), secrets, all, or ROLE@PATH; may be repeated
+    /// [default: read]
     #[arg(long, value_name = "SCOPE")]
     scope: Vec<String>,
-    /// After how long it expires, 0 for never [default: 90d]
+    /// The token's lifetime, 0 for unlimited [default: 90d]
     #[arg(long, value_name = "SPAN")]
     ttl: Option<Span>,
 }

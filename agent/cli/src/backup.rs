@@ -14,12 +14,12 @@ use super::table::Table;
 use super::text::{count, short, size};
 use super::{Client, Console, Outcome};
 
-/// Write all that a node holds of its Data Center into a file.
+/// Back up a node's cluster data to a file.
 #[derive(Debug, Args)]
 pub struct BackupArgs {
     /// The file to write
     file: PathBuf,
-    /// Put the node's own private keys in, too: a host becomes this node again by them
+    /// Include the node's private keys, so that a host can be restored as this node
     #[arg(long)]
     with_identity: bool,
     /// Replace the file if it exists
@@ -37,11 +37,11 @@ pub(super) async fn backup(args: BackupArgs, client: &Client, console: &mut Cons
     let unwritten = |error: &dyn std::fmt::Display| {
         ApiError::new(ErrorCode::Failed, format!("cannot write {}: {error}", file.display()))
     };
-    // A process that a signal ends would leave its temporary file.
+    // Catch signals, so that the temporary file is removed on exit.
     let caught = |kind| signal(kind).map_err(|error| unwritten(&error));
     let mut interrupt = caught(SignalKind::interrupt())?;
     let mut terminate = caught(SignalKind::terminate())?;
-    // It is for its owner alone, as temporary files are.
+    // Temporary files are created readable by the owner only.
     let partial = NamedTempFile::with_prefix_in(".peerage-", folder);
     let mut partial = partial.map_err(|error| unwritten(&error))?;
     let request = MakeBackup { with_identity };
@@ -66,7 +66,7 @@ pub(super) async fn backup(args: BackupArgs, client: &Client, console: &mut Cons
     };
     kept.map_err(|error| unwritten(&error.error))?;
     if let Ok(folder) = fs::File::open(folder) {
-        // Not every file system syncs folders.
+        // Not every file system supports syncing a directory.
         let _ = folder.sync_all();
     }
     if console.wants_json() {
@@ -84,7 +84,7 @@ fn stopped() -> ApiError {
     ApiError::new(ErrorCode::Failed, "nothing was written: the command was stopped")
 }
 
-/// Checks that the file can be written where it is to be.
+/// Checks that the target path is free, or is a regular file that may be replaced.
 fn check_place(file: &Path, force: bool) -> Result<(), ApiError> {
     let shown = file.display();
     match fs::metadata(file) {
@@ -101,7 +101,7 @@ fn check_place(file: &Path, force: bool) -> Result<(), ApiError> {
     }
 }
 
-/// What a backup holds, for people.
+/// Renders the contents of a backup as a table.
 pub(super) fn shown(contents: &BackupContents) -> Table {
     let names = |names: &[String]| match names {
         [] => "none".to_owned(),

@@ -1,4 +1,4 @@
-//! HTTP to the agent's socket: an operation in, its answer out.
+//! The HTTP client for the agent's Unix socket.
 
 use std::error::Error as _;
 use std::io;
@@ -25,62 +25,62 @@ use super::kept::Backups;
 use super::reaching::unreachable;
 use super::sse::Subscription;
 
-/// The longest answer: far above all settings of a Data Center, and a bound all the same.
+/// Maximum size of a response, in bytes. Far above the size of all settings of a cluster.
 const ANSWER_BYTES_MAX: usize = 1 << 30;
 
-/// How long the agent may take to accept a connection, and how often the client tries.
+/// Timeout for the agent to accept a connection, and the retry interval.
 const CONNECTING_MAX: Duration = LOOKING_MAX;
 const CONNECT_EVERY: Duration = Duration::from_millis(50);
 
-/// How long an answer may pause after it has begun.
+/// Idle timeout while reading a response body.
 const PAUSE_MAX: Duration = LOOKING_MAX;
 
-/// Asks the agent on one socket, by a new connection for each operation.
+/// A client for the agent on one socket. Opens a new connection for each operation.
 #[derive(Debug, Clone)]
 pub struct Client {
     socket: PathBuf,
-    /// The node that is asked, where it is another than that of the agent.
+    /// The node to forward requests to, if it is not the agent's own.
     node: Option<String>,
-    /// How backups are read.
+    /// The functions that read backup files.
     backups: Option<Backups>,
-    /// The backup that is asked in place of an agent.
+    /// The backup file to query instead of an agent.
     file: Option<PathBuf>,
 }
 
 impl Client {
-    /// A client of the agent on this socket. It does not connect yet.
+    /// Creates a client for the agent on this socket. Does not connect yet.
     pub fn new(socket: &Path) -> Self {
         Self { socket: socket.to_owned(), node: None, backups: None, file: None }
     }
 
-    /// The same client, which can also read backups.
+    /// Enables reading backup files.
     #[must_use]
     pub fn reading(self, backups: Backups) -> Self {
         Self { backups: Some(backups), ..self }
     }
 
-    /// The same client, which asks the backup at this path, if one is given, and no agent.
+    /// Returns a client that queries the backup at `file`, if given, instead of an agent.
     #[must_use]
     pub(super) fn on(&self, file: Option<PathBuf>) -> Self {
         Self { file, ..self.clone() }
     }
 
-    /// How backups are read.
+    /// Returns the backup reader, or an error if none was set.
     pub(super) fn backups(&self) -> Result<Backups, ApiError> {
         let none = || ApiError::new(ErrorCode::Internal, "this program reads no backups");
         self.backups.ok_or_else(none)
     }
 
-    /// The same client, which asks this node through the agent.
+    /// Makes the agent forward requests to `node`.
     #[must_use]
     pub fn through(self, node: Option<&str>) -> Self {
         Self { node: node.map(str::to_owned), ..self }
     }
 
-    /// Asks, and waits for the answer as long as the operation may take.
+    /// Calls an operation and waits for the response, up to the operation's timeout.
     ///
     /// # Errors
-    /// The agent's refusal; [`ErrorCode::Unreachable`] where no agent answers, or the agent hangs.
+    /// The agent's error, or [`ErrorCode::Unreachable`] if no agent is listening or it hangs.
     pub async fn call<O: Operation<Answer: Ends>>(
         &self,
         operation: &O,
@@ -90,7 +90,7 @@ impl Client {
         serde_json::from_slice(&body).map_err(|error| not_understood(&error))
     }
 
-    /// Returns the answer as JSON. It is not generic, so it is compiled once for all operations.
+    /// Returns the response as JSON. Not generic, so that it is compiled once for all operations.
     async fn call_untyped(
         &self,
         fields: serde_json::Result<Value>,
@@ -106,10 +106,10 @@ impl Client {
         whole(answer.into_body(), &agent).await
     }
 
-    /// Asks for a file, and gives each piece of it to `keep`.
+    /// Downloads a file and passes each chunk to `keep`.
     ///
     /// # Errors
-    /// As [`call`](Self::call); or `keep` failed.
+    /// Same as [`call`](Self::call), or if `keep` fails.
     pub async fn save(
         &self,
         operation: &impl Operation<Answer = Raw>,
@@ -128,7 +128,7 @@ impl Client {
     /// Opens a stream of items.
     ///
     /// # Errors
-    /// As [`call`](Self::call).
+    /// Same as [`call`](Self::call).
     pub async fn follow<T: Item>(
         &self,
         operation: &impl Operation<Answer = Streamed<T>>,
@@ -138,13 +138,13 @@ impl Client {
         Ok(Subscription::new(answer.into_body(), agent))
     }
 
-    /// The HTTP request for an operation, by the rule of [`peerage_api`].
+    /// Builds the HTTP request for an operation, following the conventions of [`peerage_api`].
     fn request<O: Operation>(&self, operation: &O) -> Result<Request<Full<Bytes>>, ApiError> {
         let fields = serde_json::to_value(operation).map_err(|error| unfit(&error))?;
         request(fields, Outline::of::<O>(), self.node.as_deref())
     }
 
-    /// The agent's answer, if it is not a refusal, and the agent that gave it.
+    /// Sends a request. Returns the successful response and the agent process that sent it.
     async fn answer(
         &self,
         request: Request<Full<Bytes>>,
@@ -154,7 +154,7 @@ impl Client {
         let agent = Answerer::of(&stream, patience > LOOKING_MAX);
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(|e| self.broken(&e))?;
-        // This task drives the connection until the answer has been read, and ends with it.
+        // This task drives the connection and ends once the response has been read.
         tokio::spawn(connection);
         let response = timeout(patience, sender.send_request(request)).await;
         let response = response.map_err(|_| agent.hangs(patience))?.map_err(|e| self.broken(&e))?;
@@ -168,7 +168,7 @@ impl Client {
         }))
     }
 
-    /// Connects. An agent that accepts nobody, so that its queue is full, is taken to hang.
+    /// Connects to the socket. An agent whose accept queue stays full is treated as hung.
     async fn connect(&self) -> Result<UnixStream, ApiError> {
         let deadline = Instant::now() + CONNECTING_MAX;
         loop {
@@ -199,7 +199,7 @@ impl Client {
     }
 }
 
-/// The whole body of an answer.
+/// Reads a whole response body.
 async fn whole(body: Incoming, agent: &Answerer) -> Result<Bytes, ApiError> {
     let mut body = Limited::new(body, ANSWER_BYTES_MAX);
     let mut bytes = BytesMut::new();
@@ -209,7 +209,7 @@ async fn whole(body: Incoming, agent: &Answerer) -> Result<Bytes, ApiError> {
     Ok(bytes.freeze())
 }
 
-/// The next piece of a body; `None` at its end.
+/// Reads the next chunk of a body, or `None` at its end.
 async fn next<B>(body: &mut B, agent: &Answerer) -> Result<Option<Bytes>, ApiError>
 where
     B: Body<Data = Bytes, Error: std::fmt::Display> + Unpin,
@@ -222,12 +222,12 @@ where
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
-/// The error where an operation makes no request.
+/// Returns the error for an operation that cannot be encoded as a request.
 fn unfit(error: &dyn std::fmt::Display) -> ApiError {
     ApiError::new(ErrorCode::BadRequest, format!("this cannot be asked: {error}"))
 }
 
-/// The HTTP request that carries these fields to this node, or else to the agent itself.
+/// Builds the HTTP request with these fields, addressed to `node` or else to the agent itself.
 fn request(
     fields: Value,
     outline: Outline,
@@ -268,7 +268,7 @@ fn request(
     request.uri(uri).body(Full::new(body)).map_err(|e| unfit(&e))
 }
 
-/// Writes the fields that the path names into the path, and takes them out of `fields`.
+/// Builds the URL path, and removes the path parameters from `fields`.
 fn path(
     outline: Outline,
     fields: &mut Map<String, Value>,
@@ -296,7 +296,7 @@ fn path(
     Ok(path)
 }
 
-/// A field as one word: a string as it is, anything else as its JSON.
+/// Formats a parameter: a string verbatim, anything else as JSON.
 fn word(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -385,7 +385,7 @@ mod tests {
         }
         assert_eq!(stream.place(), Some("7-1"));
 
-        // From here on nothing comes, and time passes by itself.
+        // No more data arrives from here on, so let the clock auto-advance.
         tokio::time::pause();
         let began = Instant::now();
         let broken = stream.next().await.unwrap_err();

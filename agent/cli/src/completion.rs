@@ -1,4 +1,4 @@
-//! What a shell offers behind Tab: the commands and options by themselves, and here the paths, fields and
+//! Shell completion. clap completes commands and options; this module adds the paths, fields and
 //! nodes that the agent knows.
 
 use std::collections::BTreeSet;
@@ -18,20 +18,19 @@ use peerage_api::{Ends, Operation, Output};
 
 use super::{Client, CommandLine};
 
-/// How long a person waits behind Tab at most.
+/// Timeout for a completion request to the agent.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The agent's socket. A completer is a plain function, which nobody can hand anything.
+/// The agent's socket. A static, because completers cannot be given arguments.
 static SOCKET: OnceLock<PathBuf> = OnceLock::new();
 
-/// Answers a shell that asks what could come next, and ends the process; does nothing where no shell
-/// asks.
+/// If the shell requested completions, prints them and exits the process. Otherwise does nothing.
 pub fn answer_shell(socket: PathBuf) {
     let _ = SOCKET.set(socket);
     CompleteEnv::with_factory(CommandLine::command).complete();
 }
 
-/// Offers the names of the members.
+/// Completes member names.
 pub(super) fn nodes() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
         let members = ask(&ListMembers {}).unwrap_or_default();
@@ -42,7 +41,7 @@ pub(super) fn nodes() -> ArgValueCompleter {
     })
 }
 
-/// Offers the paths of the documents, and the sections in which others can be made.
+/// Completes document paths, and the sections in which documents can be created.
 pub(super) fn paths() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
         let prefix = current.to_string_lossy().into_owned();
@@ -58,7 +57,7 @@ pub(super) fn paths() -> ArgValueCompleter {
     })
 }
 
-/// Offers the sections of the settings.
+/// Completes settings sections.
 pub(super) fn sections() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
         let sections = ask(&ListSections::default()).unwrap_or_default().into_iter();
@@ -66,12 +65,12 @@ pub(super) fn sections() -> ArgValueCompleter {
     })
 }
 
-/// Offers the fields of the document that stands before them in the command line.
+/// Completes the fields of the document named earlier on the command line.
 pub(super) fn fields() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| offered(fields_of_document().into_iter(), current))
 }
 
-/// As [`fields`], with an `=` behind each.
+/// Like [`fields`], with `=` appended.
 pub(super) fn assignments() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
         let fields = fields_of_document().into_iter();
@@ -79,7 +78,7 @@ pub(super) fn assignments() -> ArgValueCompleter {
     })
 }
 
-/// Offers the fields of all types of a section, with an `=` behind each.
+/// Completes the fields of all types of a section, with `=` appended.
 pub(super) fn assignments_of(section: &'static str) -> ArgValueCompleter {
     ArgValueCompleter::new(move |current: &OsStr| {
         let sections = ask(&ListSections { section: section.to_owned() }).unwrap_or_default();
@@ -90,7 +89,7 @@ pub(super) fn assignments_of(section: &'static str) -> ArgValueCompleter {
     })
 }
 
-/// Offers the types of a section.
+/// Completes the types of a section.
 pub(super) fn types_of(section: &'static str) -> ArgValueCompleter {
     names(move || {
         let sections = ask(&ListSections { section: section.to_owned() })?.into_iter();
@@ -98,27 +97,27 @@ pub(super) fn types_of(section: &'static str) -> ArgValueCompleter {
     })
 }
 
-/// Offers the certificates.
+/// Completes certificate names.
 pub(super) fn certs() -> ArgValueCompleter {
     names(|| Some(ask(&ListCerts {})?.into_iter().map(|cert| cert.name).collect()))
 }
 
-/// Offers the ACME plugins.
+/// Completes ACME plugin names.
 pub(super) fn plugins() -> ArgValueCompleter {
     names(|| Some(ask(&ListPlugins {})?.into_iter().map(|plugin| plugin.name).collect()))
 }
 
-/// Offers the ACME accounts.
+/// Completes ACME account names.
 pub(super) fn accounts() -> ArgValueCompleter {
     names(account_names)
 }
 
-/// Offers the ACME accounts, and the Data Center's own CA.
+/// Completes ACME account names and `internal`.
 pub(super) fn issuers() -> ArgValueCompleter {
     names(|| Some([account_names()?, vec!["internal".to_owned()]].concat()))
 }
 
-/// Offers the CAs that are known by name.
+/// Completes the names of well-known CAs.
 pub(super) fn directories() -> ArgValueCompleter {
     names(|| Some(DIRECTORIES.map(|(name, _)| name.to_owned()).into()))
 }
@@ -133,7 +132,7 @@ fn names(all: impl Fn() -> Option<Vec<String>> + Send + Sync + 'static) -> ArgVa
     })
 }
 
-/// The fields that the document has, and those that its section knows.
+/// Returns the fields that the document has or that its section defines.
 fn fields_of_document() -> BTreeSet<(String, String)> {
     let words: Vec<String> =
         env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
@@ -174,7 +173,7 @@ fn offered(
     fitting.map(candidate).collect()
 }
 
-/// Asks the agent; nothing where it does not answer at once.
+/// Calls the agent. Returns `None` on an error or timeout.
 fn ask<O: Operation<Answer: Ends>>(operation: &O) -> Option<Output<O>> {
     let client = Client::new(SOCKET.get()?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;

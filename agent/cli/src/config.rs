@@ -10,12 +10,12 @@ use serde_json::Value;
 use super::table::Table;
 use super::{Console, text};
 
-/// Tell about the agent's configuration.
+/// Show the agent's configuration.
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Print each value, and where it comes from
+    /// Print each value and its source
     Show {
-        /// The configuration file [default: /etc/peerage/peerage.toml, if there is one]
+        /// The configuration file [default: /etc/peerage/peerage.toml, if it exists]
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
     },
@@ -24,15 +24,15 @@ pub enum ConfigCommand {
 /// A value of the configuration, with its source.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Setting {
-    /// Its name in the file.
+    /// The key in the configuration file.
     pub key: &'static str,
-    /// The value; `None` where there is none.
+    /// The value; null if unset.
     pub value: Value,
-    /// Where it comes from.
+    /// Where the value comes from.
     pub source: String,
 }
 
-/// Prints the values, or why there are none.
+/// Prints the values, or the error.
 pub fn show(settings: Result<Vec<Setting>, ApiError>, console: &mut Console) -> Exit {
     let shown = settings.map_err(Into::into).and_then(|settings| {
         if console.wants_json() {

@@ -1,4 +1,4 @@
-//! What a command says and hears: data on stdout, words on stderr, answers from stdin.
+//! A command's I/O: data on stdout, messages on stderr, user input from stdin.
 
 use std::fmt::Display;
 use std::future::Future;
@@ -15,16 +15,16 @@ use super::qr::Picture;
 use super::table::Table;
 use super::text::printable;
 
-/// For how long a command waits silently; after that it says that it is waiting.
+/// Delay before a command shows that it is waiting.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// How often the waiting time is shown anew.
+/// Refresh interval of the progress line.
 const PROGRESS_EVERY: Duration = Duration::from_millis(500);
 
 /// Moves the cursor to the start of the line, and clears the line.
 const CLEAR_LINE: &str = "\r\x1b[K";
 
-/// The exit code of a process that Ctrl-C ended, as shells tell it.
+/// The exit code that shells report for a process ended by Ctrl-C.
 const EXIT_INTERRUPTED: i32 = 130;
 
 /// Where a command reads its input and writes its output.
@@ -33,7 +33,7 @@ pub struct Console {
     out: Box<dyn Write>,
     err: Box<dyn Write>,
     input: Box<dyn BufRead>,
-    /// Which of the three streams is a terminal, with a person in front of it.
+    /// Which of the three streams are terminals.
     terminal: Terminal,
 }
 
@@ -49,7 +49,7 @@ pub struct Terminal {
 }
 
 impl Console {
-    /// The process's own three streams.
+    /// Creates a console on the process's standard streams.
     pub fn of_this_process(json: bool) -> Self {
         let terminal = Terminal {
             out: io::stdout().is_terminal(),
@@ -60,7 +60,7 @@ impl Console {
         Self::new(json, Box::new(io::stdout()), Box::new(io::stderr()), input, terminal)
     }
 
-    /// A console over any three streams.
+    /// Creates a console on the given streams.
     pub fn new(
         json: bool,
         out: Box<dyn Write>,
@@ -71,28 +71,28 @@ impl Console {
         Self { json, out, err, input, terminal }
     }
 
-    /// Whether data is to be JSON.
+    /// Returns whether `--json` was given.
     pub(super) fn wants_json(&self) -> bool {
         self.json
     }
 
-    /// Whether stdout is a terminal.
+    /// Returns whether stdout is a terminal.
     pub(super) fn shows_to_a_person(&self) -> bool {
         self.terminal.out
     }
 
-    /// Whether someone can be asked.
+    /// Returns whether the user can be prompted.
     pub(super) fn can_ask(&self) -> bool {
         self.terminal.input && self.terminal.err
     }
 
-    /// Prints a line of data, as it is.
+    /// Prints a line of data verbatim.
     pub(super) fn line(&mut self, line: &str) -> Result<(), Stop> {
         writeln!(self.out, "{line}")?;
         Ok(self.out.flush()?)
     }
 
-    /// Prints data as JSON: in one line for programs, indented for a person.
+    /// Prints data as JSON: indented on a terminal, otherwise on one line.
     pub(super) fn json(&mut self, data: &impl Serialize) -> Result<(), Stop> {
         let text = match self.terminal.out {
             true => serde_json::to_string_pretty(data),
@@ -101,13 +101,14 @@ impl Console {
         self.line(&text.expect("what the api answers are maps with text keys"))
     }
 
-    /// Prints data as indented JSON, also for programs: a text that is kept and compared.
+    /// Prints data as indented JSON even if stdout is not a terminal, for output that is stored and
+    /// diffed.
     pub(super) fn json_text(&mut self, data: &impl Serialize) -> Result<(), Stop> {
         let text = serde_json::to_string_pretty(data);
         self.line(&text.expect("what the api answers are maps with text keys"))
     }
 
-    /// Prints data as JSON in one line, also for people: one item of a stream.
+    /// Prints one item of a stream as JSON on one line, even on a terminal.
     pub(super) fn json_line(&mut self, data: &impl Serialize) -> Result<(), Stop> {
         self.line(&serde_json::to_string(data).expect("what the api tells are maps with text keys"))
     }
@@ -118,7 +119,7 @@ impl Console {
         Ok(self.out.flush()?)
     }
 
-    /// Clears the screen before data that takes the place of what was there.
+    /// Clears the screen before a redraw, if stdout is a terminal.
     pub(super) fn clear_screen(&mut self) -> Result<(), Stop> {
         if self.terminal.out {
             write!(self.out, "\x1b[H\x1b[J")?;
@@ -126,25 +127,25 @@ impl Console {
         Ok(())
     }
 
-    /// Says something to a person. With `--json` nobody is there to hear it.
+    /// Prints a message to stderr, unless `--json` was given.
     pub(super) fn say(&mut self, words: impl Display) {
         if !self.json {
-            // Data may be read while stderr is closed; a command does not fail for that.
+            // A closed stderr must not fail the command: stdout may still be read.
             let _ = writeln!(self.err, "{}", printable(&words.to_string()));
         }
     }
 
-    /// Warns a person: said with `--json`, too, since it goes to stderr and is no answer.
+    /// Prints a warning to stderr, even with `--json`.
     pub fn warn(&mut self, words: impl Display) {
         let _ = writeln!(self.err, "peerage: {}", printable(&words.to_string()));
     }
 
-    /// Shows a picture beside the data, with `--json` too, and says so if the terminal has no room
-    /// for it.
+    /// Prints a picture to stderr, even with `--json`, and warns if the terminal is too small for
+    /// it.
     pub(super) fn show(&mut self, picture: &Picture) {
         let _ = writeln!(self.err, "{picture}");
         let size = self.terminal.err.then(|| tcgetwinsize(io::stderr()).ok()).flatten();
-        // A terminal that does not know its size says 0.
+        // A terminal that does not know its size reports 0.
         let size = size.map(|size| (usize::from(size.ws_col), usize::from(size.ws_row)));
         let size = size.filter(|(columns, rows)| *columns > 0 && *rows > 0);
         let (columns, rows) = (picture.columns(), picture.rows());
@@ -156,7 +157,7 @@ impl Console {
         }
     }
 
-    /// Shows what the question is about and asks it; any answer but `y` or `yes` is no.
+    /// Prints `about` and asks a yes/no question. Any answer but `y` or `yes` means no.
     pub(super) fn confirm(&mut self, about: &Table, question: &str) -> Result<bool, Stop> {
         write!(self.err, "{about}{question} [y/N] ")?;
         self.err.flush()?;
@@ -164,7 +165,7 @@ impl Console {
         Ok(matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes"))
     }
 
-    /// Shows what would be lost, and asks the person to type its name: nobody types that by habit.
+    /// Prints what would be lost and asks the user to type `name`, which nobody does out of habit.
     pub(super) fn confirm_by_name(&mut self, loss: &ApiError, name: &str) -> Result<bool, Stop> {
         let (message, name) = (printable(&loss.message), printable(name));
         writeln!(self.err, "{message}")?;
@@ -176,7 +177,7 @@ impl Console {
         Ok(self.read_line()?.is_some_and(|answer| answer.trim() == name))
     }
 
-    /// Asks for a secret, which a terminal does not show.
+    /// Prompts for a secret, with terminal echo turned off.
     pub(super) fn secret(&mut self, question: &str) -> Result<Option<String>, Stop> {
         if !self.terminal.input {
             return self.read_line();
@@ -187,8 +188,7 @@ impl Console {
         hidden.local_modes.remove(LocalModes::ECHO);
         restore_on_interrupt(before.clone());
         tcsetattr(&stdin, OptionalActions::Flush, &hidden).map_err(io::Error::from)?;
-        // The question is asked only now: an answer typed before would have been shown, and thrown
-        // away.
+        // Prompt only now: input typed earlier would have been echoed and then discarded.
         write!(self.err, "{question}: ")?;
         self.err.flush()?;
         let answer = self.read_line();
@@ -197,8 +197,8 @@ impl Console {
         answer
     }
 
-    /// The next line of stdin without its end, and without the byte order mark that may stand before
-    /// the first; `None` where there is no more.
+    /// Reads a line from stdin, without its line ending or a leading byte order mark. Returns
+    /// `None` at the end of input.
     pub(super) fn read_line(&mut self) -> Result<Option<String>, Stop> {
         let mut line = String::new();
         let length = self.input.read_line(&mut line).map_err(|error| cannot_read(&error))?;
@@ -206,20 +206,20 @@ impl Console {
         Ok((length > 0).then(|| line.to_owned()))
     }
 
-    /// The rest of stdin.
+    /// Reads the rest of stdin.
     pub(super) fn read_all(&mut self) -> Result<String, Stop> {
         let mut text = String::new();
         self.input.read_to_string(&mut text).map_err(|error| cannot_read(&error))?;
         Ok(text)
     }
 
-    /// Waits for work to end. If a person looks on, it says after a second what it waits for, and
-    /// for how long already.
+    /// Awaits `work`. On a terminal, shows `doing` and the elapsed time after a second.
     pub(super) async fn attend<T>(&mut self, doing: &str, work: impl Future<Output = T>) -> T {
         self.attend_with(doing, async || None, work).await
     }
 
-    /// As [`attend`](Self::attend). It also shows how far the work is, as `progress` tells it each time.
+    /// Like [`attend`](Self::attend), and also shows the text that `progress` returns on each
+    /// refresh.
     pub(super) async fn attend_with<T>(
         &mut self,
         doing: &str,
@@ -253,24 +253,24 @@ impl Console {
         done
     }
 
-    /// Prints a text, and ends.
+    /// Prints a string and returns the exit code.
     pub fn print(&mut self, text: &str) -> Exit {
         let printed = self.line(text);
         self.end(printed)
     }
 
-    /// As [`end`](Self::end), for a command that asks no agent.
+    /// Like [`end`](Self::end), for a command that does not use an agent.
     pub fn end_of(&mut self, outcome: Result<(), ApiError>) -> Exit {
         self.end(outcome.map_err(Stop::Failed))
     }
 
-    /// Says how the command ended, where there is something to say, and gives back its exit.
+    /// Prints the error, if any, and returns the exit code.
     pub(super) fn end(&mut self, outcome: Result<(), Stop>) -> Exit {
         let error = match outcome {
             Ok(()) | Err(Stop::PipeClosed) => return Exit::Done,
             Err(Stop::Failed(error)) => error,
         };
-        // If stderr is closed too, the exit code is all that is left to tell.
+        // If stderr is closed too, only the exit code reports the error.
         let _ = match (self.json, &error.hint) {
             (true, _) => {
                 let text = serde_json::to_string(&error).expect("an error is three texts");
@@ -286,8 +286,8 @@ impl Console {
     }
 }
 
-/// Makes Ctrl-C set the terminal back as it was, before it ends the process as it always does. A
-/// thread of its own waits for Ctrl-C, since reading the answer blocks this one.
+/// Makes Ctrl-C restore the terminal settings before the process exits. A separate thread waits for
+/// the signal, because reading the input blocks this one.
 fn restore_on_interrupt(before: Termios) {
     std::thread::spawn(move || {
         let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {

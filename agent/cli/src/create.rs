@@ -5,12 +5,13 @@ use peerage_api::node::CreateDataCenter;
 
 use super::{Client, Console, Outcome};
 
-/// Found a Data Center on this node.
+/// Create a cluster on this node.
 #[derive(Debug, Args)]
 pub struct CreateArgs {
-    /// What the Data Center shall be called
+    /// The name of the cluster
     name: String,
-    /// Let other users of the hosts see only `status` and `members`, not settings, users or sessions
+    /// Allow other local users of the hosts only `status` and `members`, not settings, users or
+    /// sessions
     #[arg(long)]
     private: bool,
 }

@@ -7,10 +7,10 @@ use super::follow::{GapArgs, follow, print_all};
 use super::text::{one_line, or_unknown};
 use super::{Client, Console, Outcome};
 
-/// Tell what happened.
+/// Show the event log.
 #[derive(Debug, Args)]
 pub struct EventsArgs {
-    /// Go on with what happens next
+    /// Keep printing new events
     #[arg(long, short)]
     follow: bool,
     #[command(flatten)]

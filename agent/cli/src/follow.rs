@@ -1,5 +1,4 @@
-//! How a command that follows a stream goes on after the agent was away for a while, and after a
-//! gap.
+//! Follows a stream: reconnects when the agent was unavailable, and handles gaps.
 
 use std::time::Duration;
 
@@ -11,17 +10,17 @@ use tokio::time::Instant;
 use super::sse::Subscription;
 use super::{Client, Console, Outcome, Stop};
 
-/// How often a lost agent is looked for.
+/// Retry interval while the agent is unreachable.
 const RETRY_EVERY: Duration = Duration::from_millis(500);
 
-/// For how long a lost agent is looked for.
+/// Total time to keep retrying an unreachable agent.
 const RETRY_FOR: Duration = Duration::from_secs(60);
 
-/// What is done about a gap.
+/// How to handle a gap in a stream.
 #[derive(Debug, Args)]
 pub(super) struct GapArgs {
-    /// Where items were missed, since this reader was too slow or the agent was started anew: end
-    /// with 1, or tell it and go on [default: stop; on a terminal: continue]
+    /// If items were missed because this reader was too slow or the agent restarted: exit with 1,
+    /// or report it and continue [default: stop; on a terminal: continue]
     #[arg(long, value_name = "stop|continue", hide_possible_values = true)]
     on_gap: Option<OnGap>,
 }
@@ -33,7 +32,7 @@ enum OnGap {
 }
 
 impl GapArgs {
-    /// Tells of a gap, as an item where items are JSON, and ends the command unless it is to go on.
+    /// Reports a gap (as a stream item with `--json`), and fails unless the command is to continue.
     fn tell(&self, gap: Gap, console: &mut Console) -> Outcome {
         let by_default = if console.shows_to_a_person() { OnGap::Continue } else { OnGap::Stop };
         let stops = self.on_gap.unwrap_or(by_default) == OnGap::Stop;
@@ -51,7 +50,7 @@ impl GapArgs {
     }
 }
 
-/// Prints what a stream tells until it ends; an error may be one that passes.
+/// Prints the items of a stream until it ends. A returned error may be transient.
 pub(super) async fn print_all<T: Item>(
     items: &mut Subscription<T>,
     print: &impl Fn(&T, &mut Console) -> Result<(), Stop>,
@@ -67,8 +66,8 @@ pub(super) async fn print_all<T: Item>(
     Ok(())
 }
 
-/// Follows a stream for as long as there is an agent: where the stream breaks off, a new one goes
-/// on behind the place to which the first had come.
+/// Follows a stream for as long as the agent is available. If the stream breaks, resumes after the
+/// last received position.
 pub(super) async fn follow<T: Item, O: Operation<Answer = Streamed<T>>>(
     from: impl Fn(Option<String>) -> O,
     print: impl Fn(&T, &mut Console) -> Result<(), Stop>,
@@ -90,8 +89,7 @@ pub(super) async fn follow<T: Item, O: Operation<Answer = Streamed<T>>>(
     }
 }
 
-/// Repeats a question that failed because the agent is away, until the agent answers or a minute
-/// has passed.
+/// Retries a request that failed because the agent is unavailable, for up to a minute.
 pub(super) async fn again<T>(
     ask: impl AsyncFn() -> Result<T, ApiError>,
     console: &mut Console,
@@ -109,7 +107,7 @@ pub(super) async fn again<T>(
     console.attend("waiting for the agent", asking).await
 }
 
-/// Whether asking again may succeed after this failure.
+/// Returns whether a retry may succeed after this error.
 pub(super) fn may_pass(error: &ApiError) -> bool {
     matches!(error.code, ErrorCode::Unreachable | ErrorCode::Busy)
 }

@@ -1,4 +1,4 @@
-//! `peerage grant`: who has which role, and where.
+//! `peerage grant`: who has which role on which path.
 
 use clap::{Args, Subcommand};
 use peerage_api::Span;
@@ -8,19 +8,19 @@ use super::table::Table;
 use super::text::or_unknown;
 use super::{Client, Console, Outcome};
 
-/// Grant roles, or forbid them.
+/// Grant or deny roles.
 #[derive(Debug, Subcommand)]
 pub enum GrantCommand {
-    /// Grant a role on a path, or forbid it
+    /// Grant or deny a role on a path
     Add(AddArgs),
     /// List the grants
     List,
-    /// End a grant
+    /// Remove a grant
     Remove {
-        /// Its id, or the first eight digits of it, or such as default:others
+        /// Its id, the first eight digits of the id, or a name such as default:others
         id: String,
-        /// Only try how it is without it: after this time, such as 60s, it holds again by itself
-        /// [default: end it for good]
+        /// Remove it only as a trial: after this time, such as 60s, it is restored automatically
+        /// [default: remove it permanently]
         #[arg(long = "for", value_name = "SPAN")]
         lasts: Option<Span>,
     },
@@ -28,26 +28,26 @@ pub enum GrantCommand {
 
 #[derive(Debug, Args)]
 pub struct AddArgs {
-    /// To whom: user:NAME, group:NAME, token:NAME, or local:group and local:others for the users of
-    /// the hosts, with @NODE for one host
+    /// The user or group: user:NAME, group:NAME, token:NAME, or local:group and local:others for
+    /// local users of the hosts, with @NODE for one host
     #[arg(long, value_name = "WHOM")]
     to: String,
     /// The role; `peerage role list` shows them
     #[arg(long, value_name = "ROLE")]
     role: String,
-    /// Where, such as / for everything, /settings/storage, /nodes/pve-1
+    /// The path, such as / for everything, /settings/storage or /nodes/pve-1
     #[arg(long, value_name = "PATH")]
     path: String,
-    /// Not below the path
+    /// Do not apply to paths below this one
     #[arg(long)]
     no_propagate: bool,
-    /// After how long it ends by itself, such as 2h [default: never]
+    /// Expire after this time, such as 2h [default: never]
     #[arg(long, value_name = "SPAN")]
     until: Option<Span>,
-    /// Why
+    /// A comment on why it is granted
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Take the rights of the role away there, whoever grants them
+    /// Deny the role's privileges on the path, overriding all other grants
     #[arg(long)]
     forbid: bool,
 }
@@ -76,7 +76,7 @@ pub(super) async fn run(command: GrantCommand, client: &Client, console: &mut Co
     }
 }
 
-/// Tells that a grant to the users of hosts takes the place of what they had by default.
+/// Warns that a grant to local users replaces their default permissions.
 fn tell_of_default(grant: &Grant, console: &mut Console) {
     let whom = grant.to.split('@').next().unwrap_or_default();
     let role = match whom {
@@ -84,7 +84,7 @@ fn tell_of_default(grant: &Grant, console: &mut Console) {
         "local:others" => "Auditor",
         _ => return,
     };
-    // A grant that ends, or holds on / alone, gives less than the default, too.
+    // A grant that expires or does not propagate also gives less than the default.
     let is_as_much = grant.role == role && grant.until.is_none() && grant.propagate;
     if grant.path == "/" && !grant.forbid && !is_as_much {
         console.say(format_args!(
@@ -115,7 +115,7 @@ async fn list(client: &Client, console: &mut Console) -> Outcome {
     console.table(&table)
 }
 
-/// What `peerage grant remove` takes.
+/// Returns the short id that `peerage grant remove` accepts.
 fn id(grant: &Grant) -> &str {
     if grant.id.contains(':') { &grant.id } else { grant.id.get(..8).unwrap_or(&grant.id) }
 }

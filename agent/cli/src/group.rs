@@ -10,42 +10,42 @@ use peerage_api::{ApiError, ErrorCode};
 use super::table::Table;
 use super::{Client, Console, Outcome};
 
-/// Manage the groups of users.
+/// Manage groups of users.
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
     /// Add a group
     Add {
-        /// Its name
+        /// The group's name
         name: String,
-        /// Put it into this group; may be repeated
+        /// Add it to this group; may be repeated
         #[arg(long, value_name = "GROUP")]
         group: Vec<String>,
-        /// Note this beside it
+        /// A comment
         #[arg(long, value_name = "TEXT")]
         comment: Option<String>,
     },
-    /// List the groups, with all users in them
+    /// List the groups and their users
     List,
     /// Change a group
     Set {
-        /// Its name, or its id
+        /// The group's name or id
         group: String,
         /// Its new name
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
-        /// Note this beside it; an empty text takes the note away
+        /// A comment; an empty string removes it
         #[arg(long, value_name = "TEXT")]
         comment: Option<String>,
-        /// Put it into this group; may be repeated
+        /// Add it to this group; may be repeated
         #[arg(long, visible_alias = "group", value_name = "GROUP")]
         join: Vec<String>,
-        /// Take it out of this group; may be repeated
+        /// Remove it from this group; may be repeated
         #[arg(long, value_name = "GROUP")]
         quit: Vec<String>,
     },
-    /// Remove a group for good, with the grants to it; its users stay
+    /// Remove a group and its grants permanently; its users are kept
     Remove {
-        /// Its name, or its id
+        /// The group's name or id
         name: String,
     },
 }
@@ -72,7 +72,7 @@ pub(super) async fn run(command: GroupCommand, client: &Client, console: &mut Co
     }
 }
 
-/// The failure where a command to change something says no change.
+/// Returns the error for a `set` command without any change.
 pub(super) fn nothing_to_change(what: &str) -> Outcome {
     let message = "it is not said what to change";
     let hint = format!("`peerage {what} set --help` tells what can be changed");
@@ -108,7 +108,7 @@ fn done(group: &Group, what: &str, console: &mut Console) -> Outcome {
     Ok(())
 }
 
-/// Says what was removed, and what went with it.
+/// Prints what was removed, and how many grants and tokens were removed with it.
 pub(super) fn removed(gone: &Gone, what: &str, console: &mut Console) -> Outcome {
     if console.wants_json() {
         return console.json(gone);
@@ -122,38 +122,38 @@ pub(super) fn removed(gone: &Gone, what: &str, console: &mut Console) -> Outcome
     Ok(())
 }
 
-/// Manage roles, which are sets of rights.
+/// Manage roles, which are sets of privileges.
 #[derive(Debug, Subcommand)]
 pub enum RoleCommand {
     /// Add a role
     Add {
-        /// Its name
+        /// The role's name
         name: String,
-        /// Its rights, such as settings.audit; `peerage role list` shows all
+        /// Its privileges, such as settings.audit; `peerage role list` shows all
         #[arg(required = true)]
         rights: Vec<String>,
-        /// Note this beside it
+        /// A comment
         #[arg(long, value_name = "TEXT")]
         comment: Option<String>,
     },
-    /// List the roles with their rights
+    /// List the roles and their privileges
     List,
     /// Change a role that is not built in
     Set {
-        /// Its name, or its id
+        /// The role's name or id
         role: String,
-        /// All its rights from now on; without any they stay
+        /// The complete new list of privileges; if omitted, they stay unchanged
         rights: Vec<String>,
         /// Its new name
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
-        /// Note this beside it; an empty text takes the note away
+        /// A comment; an empty string removes it
         #[arg(long, value_name = "TEXT")]
         comment: Option<String>,
     },
-    /// Remove a role that is not built in, with the grants of it
+    /// Remove a role that is not built in, and its grants
     Remove {
-        /// Its name, or its id
+        /// The role's name or id
         name: String,
     },
 }

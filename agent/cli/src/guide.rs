@@ -2,9 +2,9 @@
 
 use clap::Args;
 
-/// Read the guide, which travels with the program.
+/// Read the built-in guide.
 #[derive(Debug, Clone, Args)]
 pub struct GuideArgs {
-    /// What to read about; without it, the topics are listed
+    /// The topic; if omitted, the topics are listed
     pub topic: Option<String>,
 }

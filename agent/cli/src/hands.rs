@@ -1,16 +1,18 @@
-//! The options of `peerage hands`.
+//! The options of `peerage helper`.
 
 use std::path::PathBuf;
 
 use clap::Args;
 
-/// Do for the agent what only root can do, as far as root has listed it. systemd starts this when the agent asks.
+/// Run the privileged helper, which performs the root-only operations that root has allowed.
+/// systemd starts it on demand.
 #[derive(Debug, Clone, Args)]
 pub struct HandsArgs {
-    /// The file that lists folders and commands [default: /etc/peerage/hands.toml]
+    /// The allowlist of directories and commands [default: /etc/peerage/helper.toml]
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Where no systemd starts it: listen here, as `hands` of the agent's configuration says
+    /// Without systemd: listen on this socket, which `helper` in the agent's configuration must
+    /// name
     #[arg(long, value_name = "FILE")]
     pub listen: Option<PathBuf>,
 }

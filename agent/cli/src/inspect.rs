@@ -1,4 +1,4 @@
-//! `peerage inspect`, and what Join Information says.
+//! `peerage inspect`: shows the contents of Join Information.
 
 use clap::Args;
 use peerage_api::invites::{Inspect, Inspection};
@@ -8,10 +8,10 @@ use super::text::short;
 use super::token::token_of;
 use super::{Client, Console, Outcome};
 
-/// Tell what Join Information says, without using it.
+/// Show the contents of Join Information without using it.
 #[derive(Debug, Args)]
 pub struct InspectArgs {
-    /// The Join Information; - reads it from stdin, and without it a terminal is asked
+    /// The Join Information; - reads it from stdin; if omitted, you are prompted for it
     token: Option<String>,
 }
 
@@ -24,7 +24,7 @@ pub(super) async fn inspect(args: InspectArgs, client: &Client, console: &mut Co
     console.table(&table(&inspection))
 }
 
-/// What Join Information says, for people.
+/// Renders the contents of Join Information as a table.
 pub(super) fn table(inspection: &Inspection) -> Table {
     let datacenter = &inspection.datacenter;
     let mut table = Table::default();

@@ -1,4 +1,4 @@
-//! `peerage inventory`: the hosts for other tools.
+//! `peerage inventory`: the host list for other tools.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,13 @@ use super::table::Table;
 use super::text::or_unknown;
 use super::{Client, Console, Outcome, members};
 
-/// Print the hosts of the Data Center with their addresses, for other tools.
+/// Print the hosts of the cluster with their addresses, for other tools.
 #[derive(Debug, Args)]
 pub struct InventoryArgs {
-    /// Which hosts: terms such as tag:rack1 state:alive
+    /// A filter: terms such as tag:rack1 state:alive
     target: Vec<String>,
-    /// As Ansible reads it: with a group for each state and each tag, such as peerage_alive and peerage_tag_rack1
+    /// Print an Ansible inventory, with a group for each state and each tag, such as peerage_alive
+    /// and peerage_tag_rack1
     #[arg(long)]
     ansible: bool,
 }
@@ -43,13 +44,13 @@ pub(super) async fn inventory(
     console.table(&table)
 }
 
-/// The host part of the best address.
+/// Returns the host part of the member's best address.
 fn address(member: &Member) -> Option<&str> {
     let (host, _port) = member.addresses.first()?.rsplit_once(':')?;
     Some(host.trim_start_matches('[').trim_end_matches(']'))
 }
 
-/// The form that Ansible expects of an inventory script (`--list`, with `_meta`).
+/// Builds the output that Ansible expects from an inventory script (`--list`, with `_meta`).
 fn for_ansible(members: &[&Member]) -> Value {
     let mut groups: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     let mut variables = BTreeMap::new();
@@ -57,7 +58,7 @@ fn for_ansible(members: &[&Member]) -> Value {
         let state = member.state.word();
         groups.entry(format!("peerage_{state}")).or_default().push(&member.name);
         for tag in &member.tags {
-            // The name of a group has only letters, digits and underscores.
+            // Ansible group names may contain only letters, digits and underscores.
             let group = format!("peerage_tag_{}", tag.replace(['-', '+', '.'], "_"));
             groups.entry(group).or_default().push(&member.name);
         }

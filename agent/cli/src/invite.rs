@@ -1,4 +1,4 @@
-//! `peerage invite`, with its list and its end.
+//! `peerage invite`: creates, lists and revokes invitations.
 
 use clap::{Args, Subcommand};
 use peerage_api::invites::{CreateInvite, CreatedInvite, Invite, ListInvites, RevokeInvite, Uses};
@@ -14,22 +14,22 @@ use super::{Client, Console, Outcome};
 pub struct InviteArgs {
     #[command(subcommand)]
     command: Option<InviteCommand>,
-    /// For how long it admits, such as 90s, 15m, 24h, 7d [default: 24h]
+    /// How long it is valid, such as 90s, 15m, 24h or 7d [default: 24h]
     #[arg(long, value_name = "SPAN")]
     ttl: Option<Span>,
-    /// How many nodes it admits; whoever sees a string with uses left can join with it
+    /// How many nodes may join with it; anyone who sees it can join while uses are left
     #[arg(long, value_name = "N|any", default_value_t)]
     uses: Uses,
-    /// The names that it admits, with * and ? [default: any name]
+    /// Allowed node names, with * and ? [default: any name]
     #[arg(long, value_name = "GLOB")]
     node_name: Option<String>,
-    /// Only this node's own confirmation admits: --uses then holds in a partition too
+    /// Only this node may admit, so that --uses is enforced even during a partition
     #[arg(long)]
     strict: bool,
-    /// Leave the secret out of the string, and print it apart, as a password
+    /// Leave the secret out of the string and print it as a separate password
     #[arg(long)]
     no_secret: bool,
-    /// Show the string as a QR code too, on stderr, for a camera before the screen
+    /// Also show the string as a QR code, on stderr
     #[arg(long)]
     qr: bool,
 }
@@ -38,9 +38,9 @@ pub struct InviteArgs {
 enum InviteCommand {
     /// List the invitations, without their secrets
     List,
-    /// Make an invitation void
+    /// Revoke an invitation
     Revoke {
-        /// Its id, or the beginning of it
+        /// Its id or id prefix
         id: String,
     },
 }
@@ -96,7 +96,7 @@ async fn create(
     Ok(())
 }
 
-/// For which hosts the invitation is.
+/// Describes the nodes that the invitation is for.
 fn whom(invite: &CreatedInvite) -> String {
     match invite.uses {
         Some(1) => "the new node".to_owned(),

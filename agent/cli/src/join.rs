@@ -13,27 +13,27 @@ use super::text::count;
 use super::token::token_of;
 use super::{Client, Console, Outcome, Stop};
 
-/// Join the Data Center that Join Information speaks of.
+/// Join a cluster with its Join Information.
 #[derive(Debug, Args)]
 pub struct JoinArgs {
-    /// The Join Information that `peerage invite` printed; - reads it from stdin, and without it a
-    /// terminal is asked: all users of a host see the arguments of a command
+    /// The Join Information from `peerage invite`; - reads it from stdin; if omitted, you are
+    /// prompted for it, which is safer because all users of a host can see command arguments
     #[arg(conflicts_with = "file")]
     token: Option<String>,
     /// Read the Join Information from this file
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// What this node shall be called [default: the name it has]
+    /// The name of this node in the cluster [default: its current name]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Take the name over from a member that is down, which is removed by that: for a host that was
-    /// installed anew
+    /// Replace an offline member that has the same name, which removes that member; for a
+    /// reinstalled host
     #[arg(long)]
     replace: bool,
-    /// Only find out whether this node would be let in
+    /// Only check whether this node would be admitted
     #[arg(long)]
     check: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -41,8 +41,7 @@ pub struct JoinArgs {
 pub(super) async fn join(args: JoinArgs, client: &Client, console: &mut Console) -> Outcome {
     let token = token_of(args.token.as_deref(), args.file.as_deref(), console)?;
     let inspection = client.call(&Inspect { token: token.clone() }).await?;
-    // If the Join Information cannot be used, the agent refuses it in full words, so there is no
-    // need to ask before.
+    // Do not prompt for unusable Join Information: the agent rejects it with a full explanation.
     if inspection.valid
         && !args.yes
         && !args.check
@@ -51,7 +50,7 @@ pub(super) async fn join(args: JoinArgs, client: &Client, console: &mut Console)
     {
         return Err(ApiError::new(ErrorCode::Refused, "not joined: you said no").into());
     }
-    // Meeting members takes no secret.
+    // An existing member only reconnects, which needs no secret.
     let password = match inspection.secret || inspection.already {
         true => None,
         false => Some(password(console)?),
@@ -78,7 +77,7 @@ pub(super) async fn join(args: JoinArgs, client: &Client, console: &mut Console)
     Ok(())
 }
 
-/// Tells the checks; one that fails is the failure of the command.
+/// Prints the checks, and fails if one of them failed.
 fn told(checked: &JoinChecks, console: &mut Console) -> Outcome {
     if console.wants_json() {
         console.json(checked)?;
@@ -105,7 +104,7 @@ fn told(checked: &JoinChecks, console: &mut Console) -> Outcome {
     Err(error.into())
 }
 
-/// The secret that the token does not hold.
+/// Reads the password for a token that does not include its secret.
 fn password(console: &mut Console) -> Result<String, Stop> {
     let mut password = console.secret("Password that `peerage invite` printed")?;
     while !console.can_ask() && password.as_deref().is_some_and(text::says_nothing) {

@@ -1,4 +1,4 @@
-//! How commands read a backup without an agent.
+//! The hooks through which commands read a backup without an agent.
 
 use std::path::Path;
 
@@ -6,11 +6,12 @@ use peerage_api::backup::BackupContents;
 use peerage_api::{ApiError, Outline};
 use serde_json::Value;
 
-/// How backups are read. A command knows only the answers; what a backup is made of is the agent's.
+/// Functions that read backups. They are injected, because the backup format belongs to the agent
+/// and the CLI knows only API responses.
 #[derive(Debug, Clone, Copy)]
 pub struct Backups {
-    /// Tells what the backup at a path holds.
+    /// Returns a summary of the backup at a path.
     pub look: fn(&Path) -> Result<BackupContents, ApiError>,
-    /// Asks it for an operation with these fields, as an agent is asked.
+    /// Runs an API operation with these fields against the backup at a path.
     pub ask: fn(&Path, Outline, Value) -> Result<Value, ApiError>,
 }

@@ -8,13 +8,13 @@ use super::table::Table;
 use super::text::short;
 use super::{Client, Console, Outcome};
 
-/// Leave the Data Center.
+/// Leave the cluster.
 #[derive(Debug, Args)]
 pub struct LeaveArgs {
-    /// Leave also where no other member is known to hold what this node holds
+    /// Leave even if this node has changes that no other member is known to have
     #[arg(long)]
     force: bool,
-    /// Do not ask; what would be lost is refused all the same
+    /// Do not ask for confirmation; the command still refuses to lose data
     #[arg(long, short)]
     yes: bool,
 }

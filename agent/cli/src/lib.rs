@@ -1,8 +1,8 @@
-//! The command line: words in, requests to the agent, words out.
+//! The command-line interface: parses arguments, calls the agent and prints the result.
 //!
-//! It knows the agent's api and the agent's socket, and nothing of the agent's insides. Data goes
-//! to stdout, words to stderr; with `--json` the data is what the agent answered, and a failure is
-//! one JSON object on stderr. [`Exit`] tells how a command ended.
+//! This crate depends only on the agent's API and socket, not on its internals. Data goes to stdout
+//! and messages to stderr. With `--json`, the data is the agent's response, and an error is one
+//! JSON object on stderr. [`Exit`] lists the exit codes.
 
 mod agent;
 mod answerer;
@@ -65,13 +65,13 @@ pub use kept::Backups;
 pub use reset::reset_stopped;
 pub use restore::{RestoreArgs, confirm_return, show_return};
 
-/// The three lines that lead in.
+/// The three quick-start lines at the top of the help.
 const WAY_IN: &str = "  \
   peerage create NAME     on one host: found a Data Center
   peerage invite          there, or on any host that joined: print what to paste
   peerage join            on each further host: join, with what was printed";
 
-/// Behind a command's own options in its help.
+/// Display order that places global options after a command's own.
 const LAST: usize = 1000;
 
 const ABOUT: &str = "peerage makes a fleet of Linux hosts one Data Center, without a master.";
@@ -81,7 +81,7 @@ Exit codes: 0 done; 1 failed; 2 usage; 3 not found; 4 refused; 5 the agent canno
 6 done here, but --wait was not reached in time.
 To see it work on this host alone: peerage demo";
 
-/// The command line, parsed.
+/// The parsed command line.
 #[derive(Debug, Parser)]
 #[command(
     name = "peerage",
@@ -93,38 +93,39 @@ To see it work on this host alone: peerage demo";
     disable_help_subcommand = true
 )]
 pub struct CommandLine {
-    /// The agent's socket [default: PEERAGE_SOCKET, or what the configuration says]
+    /// The agent's socket [default: PEERAGE_SOCKET, or from the configuration file]
     #[arg(long, global = true, value_name = "FILE", display_order = LAST)]
     pub socket: Option<PathBuf>,
-    /// Ask this node through the one here: by its name, its id, or the beginning of its id
+    /// Run the command on this node, through the local agent: a name, an id or an id prefix
     #[arg(long = "node", global = true, value_name = "NAME", display_order = LAST, add = completion::nodes())]
     pub through: Option<String>,
-    /// Print JSON, errors too
+    /// Print JSON, including errors
     #[arg(long, global = true, display_order = LAST)]
     pub json: bool,
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: Option<Command>,
 }
 
-/// What to do.
+/// A subcommand.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run the agent, in the foreground
+    /// Run the agent in the foreground
     Agent(AgentArgs),
-    /// Found a Data Center on this node
+    /// Create a cluster on this node
     Create(create::CreateArgs),
     /// Print Join Information for another node
     Invite(invite::InviteArgs),
-    /// Tell what Join Information says, without using it
+    /// Show the contents of Join Information without using it
     Inspect(inspect::InspectArgs),
-    /// Join the Data Center that Join Information speaks of
+    /// Join a cluster with its Join Information
     Join(join::JoinArgs),
-    /// Meet members that this node does not find any more, by Join Information of one of them
+    /// Reconnect to members that this node can no longer find, using Join Information from one of
+    /// them
     Meet(meet::MeetArgs),
-    /// Tell how this node is doing
+    /// Show the status of this node
     Status,
-    /// List the members of the Data Center
+    /// List the members of the cluster
     Members(members::MembersArgs),
     /// Show the Data Center with its nodes and their guests
     Tree(guests::tree::TreeArgs),
@@ -135,92 +136,92 @@ pub enum Command {
     Guest(guests::guest::GuestCommand),
     /// Find the node or the guest that has an address or a name
     WhoHas(guests::list::WhoHasArgs),
-    /// Put a node into maintenance and take it out again; tag nodes
+    /// Start or end the maintenance of a node, and tag nodes
     #[command(subcommand)]
     Node(guests::node::NodeCommand),
     /// Print the hosts with their addresses, for other tools such as Ansible
     Inventory(inventory::InventoryArgs),
-    /// Tell where this node and the others are reached
+    /// Show or set the addresses of this node and the others
     ///
-    /// A node has up to 16 links, and the others use the best that works. Where its operator says
-    /// nothing they are the addresses of the host's interfaces, as they come and go. The
-    /// configuration may name others (`[[link]]`, `advertise`), and `peerage links set` overrules
-    /// both until `peerage links auto`.
+    /// A node has up to 16 links, and the other nodes use the best one that works. By default the
+    /// links follow the addresses of the host's interfaces. The configuration file can specify
+    /// others (`[[link]]`, `advertise`), and `peerage links set` overrides both until
+    /// `peerage links auto`.
     Links(links::LinksArgs),
-    /// Tell which nodes reach which others, each by its own word
+    /// Show which nodes reach each other, as reported by each node
     Reachability(reachability::ReachabilityArgs),
-    /// Give a member another name
+    /// Rename a member
     Rename(members::RenameArgs),
-    /// Put a member out of the Data Center, for good
+    /// Remove a member from the cluster permanently
     Remove(members::RemoveArgs),
-    /// Leave the Data Center
+    /// Leave the cluster
     Leave(leave::LeaveArgs),
-    /// Give this host an identity of its own, after its disk was copied or it was removed
+    /// Give this host a new identity, after its disk was cloned or it was removed
     Reset(reset::ResetArgs),
-    /// Write all that a node holds of its Data Center into a file, while it runs
+    /// Back up a running node's cluster data to a file
     Backup(backup::BackupArgs),
-    /// Found a new Data Center out of a backup, or make this host the backup's node again
+    /// Create a new cluster from a backup, or restore the backed-up node on this host
     ///
-    /// A new Data Center takes over the settings, users, groups, roles and grants, and no members. With
-    /// --identity the host becomes the node again that made the backup, and goes on in its old Data
-    /// Center.
+    /// A new cluster gets the settings, users, groups, roles and grants, but no members. With
+    /// --identity, this host becomes the node that made the backup and continues in its old
+    /// cluster.
     Restore(RestoreArgs),
-    /// Read and write the settings of the Data Center
+    /// Read and write the cluster's settings
     #[command(subcommand)]
     Settings(settings::SettingsCommand),
     /// Order, renew and deploy certificates
     #[command(subcommand, after_help = certs::cert::EXAMPLES)]
     Cert(certs::cert::CertCommand),
-    /// Manage the ACME accounts and plugins with which all nodes order certificates
+    /// Manage the ACME accounts and plugins that all nodes use to order certificates
     #[command(subcommand, after_help = certs::ACME_EXAMPLES)]
     Acme(certs::AcmeCommand),
-    /// Manage the Data Center's own certificate authority
+    /// Manage the cluster's internal certificate authority
     #[command(subcommand, after_help = certs::ca::EXAMPLES)]
     Ca(certs::ca::CaCommand),
-    /// Tell what happened
+    /// Show the event log
     Events(events::EventsArgs),
-    /// Print a link that signs you in to this node's pages
+    /// Print a sign-in link for this node's web UI
     Ui,
-    /// Manage the users of the Data Center, and ask what they may do
+    /// Manage users and check their permissions
     #[command(subcommand)]
     User(user::UserCommand),
     /// Manage groups of users
     #[command(subcommand)]
     Group(group::GroupCommand),
-    /// Manage roles, which are sets of rights
+    /// Manage roles, which are sets of privileges
     #[command(subcommand)]
     Role(group::RoleCommand),
-    /// Say who has which role, and where
+    /// Manage permissions: who has which role on which path
     #[command(subcommand)]
     Grant(grant::GrantCommand),
-    /// Manage the tokens by which programs use the api
+    /// Manage API tokens
     #[command(subcommand)]
     Token(api_token::TokenCommand),
     /// Read the guide
     Guide(GuideArgs),
-    /// Do for the agent what only root can do
+    /// Run the privileged helper, which performs root-only operations for the agent
     Hands(HandsArgs),
-    /// Show real agents at work on this host
+    /// Run a demo cluster of real agents on this host
     Demo(DemoArgs),
-    /// Tell about the agent's configuration
+    /// Show the agent's configuration
     #[command(subcommand)]
     Config(config::ConfigCommand),
 }
 
 impl CommandLine {
-    /// Parses the arguments, of which the first is the program's name. Where they make no sense, or
-    /// ask for help, it says so and gives back how to end.
+    /// Parses the arguments, the first of which is the program name. Prints usage errors and
+    /// requested help.
     ///
     /// # Errors
-    /// The exit to end with; everything has been said.
+    /// The exit code to terminate with. The message has already been printed.
     pub fn read(arguments: impl IntoIterator<Item = OsString>) -> Result<Self, Exit> {
         Self::read_with_version(arguments, env!("CARGO_PKG_VERSION"))
     }
 
-    /// Parses the arguments as [`read`](Self::read) does, and answers `--version` with `version`.
+    /// Parses the arguments like [`read`](Self::read), and prints `version` for `--version`.
     ///
     /// # Errors
-    /// As [`read`](Self::read).
+    /// Same as [`read`](Self::read).
     pub fn read_with_version(
         arguments: impl IntoIterator<Item = OsString>,
         version: &'static str,
@@ -236,8 +237,8 @@ impl CommandLine {
         });
         parsed.map_err(|error| {
             if !error.use_stderr() {
-                // Help and the version were asked for, so this is no failure; if the pipe is
-                // closed, its reader has read enough.
+                // Help or the version was requested, so this is not a failure. A closed pipe is
+                // ignored.
                 let _ = error.print();
                 return Exit::Done;
             }
@@ -254,10 +255,11 @@ impl CommandLine {
     }
 }
 
-/// Carries out a command by asking the agent on this socket. Commands that need no agent (`agent`,
-/// `demo`, `config`, `guide`) do not belong here and are refused.
+/// Runs a command against the agent on `socket`. Commands that need no agent (`agent`, `demo`,
+/// `config`, `guide`) are rejected.
 ///
-/// With `node` that node is asked, through the agent on this socket. Backups are read by `backups`.
+/// If `node` is set, the local agent forwards the requests to that node. `backups` reads backup
+/// files.
 pub async fn run(
     command: Command,
     socket: &Path,
@@ -310,22 +312,22 @@ pub async fn run(
     console.end(outcome)
 }
 
-/// Says how to begin.
+/// Prints the quick-start text.
 pub fn show_way_in(console: &mut Console) -> Exit {
     let shown = console.line(&format!("{ABOUT}\n\n{WAY_IN}\n\npeerage --help tells the rest."));
     console.end(shown)
 }
 
-/// Why a command ends before its end.
+/// Why a command stopped early.
 #[derive(Debug)]
 pub enum Stop {
-    /// The command failed, for a reason that its user must hear.
+    /// The command failed with an error to report to the user.
     Failed(ApiError),
-    /// The reader of its output has read enough (`| head`).
+    /// The output pipe was closed (`| head`).
     PipeClosed,
 }
 
-/// How a command ends.
+/// The result of a command.
 type Outcome = Result<(), Stop>;
 
 impl From<ApiError> for Stop {

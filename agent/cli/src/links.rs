@@ -11,33 +11,33 @@ use super::table::Table;
 use super::text::{UNKNOWN, or_unknown};
 use super::{Client, Console, Outcome};
 
-/// Tell where this node and the others are reached.
+/// Show or set the addresses of this node and the others.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct LinksArgs {
     #[command(subcommand)]
     command: Option<LinksCommand>,
-    /// Only of this member: its name, its id, or the beginning of its id
+    /// Only this member: its name, id or id prefix
     node: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 enum LinksCommand {
-    /// Make these the links of this node, in place of all that it had, over restarts too
+    /// Replace all links of this node; the change persists across restarts
     Set {
-        /// An IP address of this node, or a DNS name that leads to it, which the others look up when
-        /// they dial; without a port it is the one that the agent listens on. 1 is the best priority
-        /// and the default, 255 the last; of equal ones the first is tried first
+        /// An IP address of this node, or a DNS name that other nodes resolve when they connect;
+        /// the default port is the agent's. Priority 1 is the highest and the default, 255 the
+        /// lowest; links of equal priority are tried in order
         #[arg(required = true, value_name = "ADDRESS[:PORT][@PRIORITY]")]
         links: Vec<LinkWish>,
-        /// Go back to the links before after this time, such as 60s, unless `peerage links confirm` comes
-        /// first
+        /// Revert to the previous links after this time, such as 60s, unless you run
+        /// `peerage links confirm`
         #[arg(long = "for", value_name = "SPAN")]
         lasts: Option<Span>,
     },
-    /// Make the links stay that are being tried
+    /// Keep the links that are on trial
     Confirm,
-    /// Go back to the links of the configuration, or else to the host's interfaces
+    /// Reset to the links in the configuration file, or else to the host's interfaces
     Auto,
 }
 
@@ -109,8 +109,8 @@ fn show_node(links: &PeerLinks, console: &mut Console) -> Outcome {
         return console.json(links);
     }
     console.table(&of_node(links))?;
-    // A peer that dialled from behind NAT, or from a port of its own, is seen at none of its links.
-    // A name is reached at the address to which it leads.
+    // A peer that connected from behind NAT or from another port is seen at none of its links. A
+    // DNS name appears as its resolved address.
     let listed =
         |used: &&String| links.addresses.iter().chain(&links.seen_at).any(|at| at == *used);
     if let Some(address) = links.address.as_ref().filter(|used| !listed(used)) {

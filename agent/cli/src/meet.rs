@@ -1,4 +1,4 @@
-//! `peerage meet`.
+//! `peerage reconnect`.
 
 use std::path::PathBuf;
 
@@ -8,11 +8,11 @@ use peerage_api::node::Meet;
 use super::token::token_of;
 use super::{Client, Console, Outcome};
 
-/// Meet members that this node does not find any more, by Join Information of one of them.
+/// Reconnect to members that this node can no longer find, using Join Information from one of them.
 #[derive(Debug, Args)]
 pub struct MeetArgs {
-    /// The Join Information that `peerage invite` printed on one of them; - reads it from stdin, and
-    /// without it a terminal is asked; it need not admit anybody any more
+    /// Join Information from `peerage invite` on one of those members, even if expired or used
+    /// up; - reads it from stdin; if omitted, you are prompted for it
     #[arg(conflicts_with = "file")]
     token: Option<String>,
     /// Read the Join Information from this file

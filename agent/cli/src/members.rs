@@ -1,4 +1,4 @@
-//! `peerage members`, with its acceptance, `peerage rename` and `peerage remove`.
+//! `peerage members`, `peerage rename` and `peerage remove`.
 
 use std::time::Duration;
 
@@ -20,46 +20,44 @@ use super::table::Table;
 use super::text::{NOT_MEASURED, UNKNOWN, age, count, or_unknown, short};
 use super::{Client, Console, Outcome};
 
-/// How often `--watch` looks without an event: for a person, who sees ages and round trips; and for
-/// a program, since no event tells some changes, such as what a member says of its own clock.
+/// Polling intervals of `--watch` without events. On a terminal, ages and latencies must stay
+/// fresh. Otherwise polling catches changes that cause no event, such as a member's clock offset.
 const REFRESH_SHOWN: Duration = Duration::from_secs(2);
 const REFRESH_UNSEEN: Duration = Duration::from_secs(10);
 
-/// How long the command waits before it opens the stream of events again, after the stream ended or
-/// could not be opened.
+/// Delay before the event stream is reopened after it ended or failed to open.
 const REOPEN_AFTER: Duration = Duration::from_millis(500);
 
-/// For how long the command waits for further events after one, so that events of one moment cause
-/// one look.
+/// Debounce delay, so that a burst of events causes one refresh.
 const SETTLE: Duration = Duration::from_millis(50);
 
-/// How many characters of an id are enough to name a member.
+/// Minimum length of an id prefix that identifies a member.
 const ID_MIN: usize = 4;
 
-/// List the members of the Data Center.
+/// List the members of the cluster.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct MembersArgs {
     #[command(subcommand)]
     command: Option<MembersCommand>,
-    /// Which members: terms such as tag:rack1 state:down name:pve-*
+    /// A filter: terms such as tag:rack1 state:down name:pve-*
     target: Vec<String>,
-    /// Go on, and print the list again whenever it changes
+    /// Print the list again whenever it changes
     #[arg(long)]
     watch: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum MembersCommand {
-    /// Let a member that came in beyond the uses of its invitation let others in
+    /// Accept a member that joined beyond the uses of its invitation, so that it may admit others
     Accept {
-        /// Its name, its id, or the beginning of its id
+        /// The member's name, id or id prefix
         #[arg(add = nodes())]
         node: String,
     },
-    /// Remove a member, for good, that another node asked to remove
+    /// Confirm the permanent removal of a member that another node requested
     Confirm {
-        /// Its name, its id, or the beginning of its id
+        /// The member's name, id or id prefix
         #[arg(add = nodes())]
         node: String,
     },
@@ -92,7 +90,8 @@ pub(super) async fn members(args: MembersArgs, client: &Client, console: &mut Co
     console.table(&table(&members))
 }
 
-/// Reads a choice of members. Each term has a key, so that a misspelt command is not taken for one.
+/// Parses a member filter. Every term needs a key, so that a misspelt subcommand is not taken for a
+/// filter.
 pub(super) fn target(words: &[String]) -> Result<Target, ApiError> {
     let text = words.join(" ");
     match Target::of_nodes(&text) {
@@ -129,14 +128,14 @@ fn table(members: &[Member]) -> Table {
     table
 }
 
-/// What is to be said of a member. That it is in maintenance comes first.
+/// Returns the text of the message column, with the maintenance state first.
 fn message(member: &Member) -> String {
     let maintenance =
         member.maintenance.iter().map(|it| format!("in maintenance ({})", it.phase.word()));
     maintenance.chain(member.message.clone()).collect::<Vec<_>>().join("; ")
 }
 
-/// How a member is reached, with the link in use and the round trip where they are known.
+/// Describes how a member is reached, with the link in use and the round-trip time if known.
 fn path(member: &Member) -> String {
     if member.state == MemberState::Alive && member.path == "-" {
         return NOT_MEASURED.to_owned();
@@ -147,7 +146,7 @@ fn path(member: &Member) -> String {
     words.join(" ")
 }
 
-/// Prints the list anew whenever something in it changes that does not change by itself.
+/// Prints the list again whenever it changes, not counting ages and latencies.
 async fn watch(
     mut members: Vec<Member>,
     target: &Target,
@@ -155,7 +154,7 @@ async fn watch(
     console: &mut Console,
 ) -> Outcome {
     let mut shown = None;
-    // A person is shown the ages as they grow; a program is told of changes only.
+    // On a terminal, redraw as the ages grow. For a program, print only changes.
     let ages_too = console.shows_to_a_person() && !console.wants_json();
     let refresh = if ages_too { REFRESH_SHOWN } else { REFRESH_UNSEEN };
     let mut news = News::default();
@@ -170,7 +169,7 @@ async fn watch(
             }
             shown = Some(fresh);
         }
-        // It does not matter what ends the waiting: the list is asked for in any case.
+        // Whether an event arrived or the timeout expired, fetch the list again.
         let _ = timeout(refresh, news.come(client)).await;
         let ask = async || client.call(&ListMembers {}).await;
         members = match ask().await {
@@ -181,31 +180,29 @@ async fn watch(
     }
 }
 
-/// The events of the agent, as reasons to look at the members again.
+/// The agent's event stream, used as a trigger to refresh the member list.
 #[derive(Default)]
 struct News {
     events: Option<Subscription<Event>>,
-    /// The place of the last event: a new stream goes on behind it.
+    /// The id of the last event, from which a new stream resumes.
     last: Option<String>,
-    /// Whether a stream has ended that is not opened anew yet.
+    /// Whether the stream has ended and is not reopened yet.
     ended: bool,
 }
 
 impl News {
-    /// Returns once something happened, and what happened with it has been read as well, or once
-    /// the stream ended, which happens when the agent stops. May be dropped at any time.
+    /// Waits for a burst of events, or for the end of the stream when the agent stops. Cancel-safe.
     async fn come(&mut self, client: &Client) {
         while !self.open(client).await {
             sleep(REOPEN_AFTER).await;
         }
         if self.next().await {
-            // One look serves all events of a moment: a look at each of a thousand would be too
-            // many.
+            // Debounce: one refresh covers a whole burst, which may have a thousand events.
             let _ = timeout(SETTLE, async { while self.next().await {} }).await;
         }
     }
 
-    /// Opens the stream, if it is not open; `false` where that fails.
+    /// Opens the stream unless it is open. Returns `false` on failure.
     async fn open(&mut self, client: &Client) -> bool {
         if self.events.is_none() {
             if self.ended {
@@ -216,8 +213,8 @@ impl News {
             match client.follow(&from).await {
                 Ok(events) => self.events = Some(events),
                 Err(_) => {
-                    // After a new start the agent does not know such a place; the list tells how
-                    // things stand.
+                    // A restarted agent does not know this event id. Start over; the list has the
+                    // current state.
                     self.last = None;
                     return false;
                 }
@@ -226,11 +223,11 @@ impl News {
         true
     }
 
-    /// Waits for another event; `false` where the stream has ended.
+    /// Waits for the next event. Returns `false` if the stream has ended.
     async fn next(&mut self) -> bool {
         let Some(events) = &mut self.events else { return false };
         match events.next().await {
-            // A gap is a reason to look, as any event.
+            // A gap triggers a refresh like any event.
             Ok(Some(_)) => {
                 self.last = events.place().map(str::to_owned);
                 true
@@ -243,7 +240,7 @@ impl News {
     }
 }
 
-/// What of the members is worth telling.
+/// Returns the fields whose changes cause the list to be printed again.
 fn worth_telling(members: &[Member]) -> Vec<[String; 8]> {
     let row = |member: &Member| {
         let Member { id, name, state, path, link, version, tags, .. } = member.clone();
@@ -253,16 +250,16 @@ fn worth_telling(members: &[Member]) -> Vec<[String; 8]> {
     members.iter().map(row).collect()
 }
 
-/// Give a member, or the Data Center, another name.
+/// Rename a member or the cluster.
 #[derive(Debug, Args)]
 pub struct RenameArgs {
-    /// The member's name, its id, or the beginning of its id
+    /// The member's name, id or id prefix
     #[arg(required_unless_present = "datacenter")]
     node: Option<String>,
     /// The member's new name
     #[arg(required_unless_present = "datacenter")]
     new: Option<String>,
-    /// The Data Center's new name
+    /// The cluster's new name
     #[arg(long, value_name = "NAME", conflicts_with_all = ["node", "new"])]
     datacenter: Option<String>,
 }
@@ -287,16 +284,16 @@ pub(super) async fn rename(args: RenameArgs, client: &Client, console: &mut Cons
     Ok(())
 }
 
-/// Put a member out of the Data Center, for good.
+/// Remove a member from the cluster permanently.
 #[derive(Debug, Args)]
 pub struct RemoveArgs {
-    /// Its name, its id, or the beginning of its id
+    /// The member's name, id or id prefix
     #[arg(add = nodes())]
     node: String,
-    /// Remove it also where this node reaches less than half of the members, itself counted
+    /// Remove it even if this node reaches fewer than half of the members, counting itself
     #[arg(long)]
     force: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -308,7 +305,7 @@ pub(super) async fn remove(args: RemoveArgs, client: &Client, console: &mut Cons
     let request = RemoveMember { node: args.node, force: args.force, confirm: false };
     let removed = console.attend("removing", client.call(&request)).await?;
     tell_removed(&removed, console)?;
-    // The node is out, whether this can be told or not.
+    // The node is already removed, so ignore a failure to list the secrets.
     let exposed = client.call(&ListExposed {}).await.unwrap_or_default();
     let known = exposed.iter().filter(|one| one.known_to.contains(&removed.name)).count();
     if known > 0 {
@@ -332,18 +329,18 @@ fn tell_removed(removed: &Removed, console: &mut Console) -> Outcome {
     Ok(())
 }
 
-/// Asks whether a member that is alive shall be removed. For a member that is down there is no
-/// question: removing it is what the command is for.
+/// Asks for confirmation before removing an online member. An offline member is removed without
+/// asking, since that is what the command is for.
 async fn confirm_removal(node: &str, client: &Client, console: &mut Console) -> Outcome {
     let members = client.call(&ListMembers {}).await?;
-    // The member is found as the agent finds it: upper and lower case are the same.
+    // Match case-insensitively, as the agent does.
     let start = node.to_ascii_lowercase();
     let is_meant = |m: &&Member| {
         m.name.eq_ignore_ascii_case(node) || (node.len() >= ID_MIN && m.id.starts_with(&start))
     };
     let lives = |m: &&Member| matches!(m.state, MemberState::Alive | MemberState::Suspect);
-    // If no live member is found here, there is no question; the agent refuses an unknown one in
-    // full words.
+    // No online member matches, so do not ask. The agent rejects an unknown name with a full
+    // explanation.
     let Some(member) = members.iter().filter(is_meant).find(lives) else { return Ok(()) };
     let mut about = Table::default();
     about.row(["Node", &format!("{} ({})", member.name, short(&member.id))]);

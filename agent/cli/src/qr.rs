@@ -1,31 +1,31 @@
-//! A QR code (ISO/IEC 18004) in the characters of a terminal, for a camera before the screen.
+//! Renders a QR code (ISO/IEC 18004) with terminal characters.
 //!
-//! Two rows of modules are one line of half blocks, so that a module is about as high as it is wide
-//! if a character is twice as high as wide. A screen has no stains, so the lowest level of error
-//! correction is enough, and it gives the largest modules.
+//! Each line of half blocks holds two rows of modules, so that modules are roughly square. A screen
+//! does not get damaged like paper, so the lowest error correction level is enough, and it gives
+//! the largest modules.
 
 use std::fmt;
 
 use peerage_api::{ApiError, ErrorCode};
 use qrcode::{Color, EcLevel, QrCode};
 
-/// The margin by which a reader finds the code, in modules.
+/// The quiet zone around the code, in modules.
 const MARGIN: usize = 4;
 
-/// Black on white, whatever colours the terminal has: not every reader knows a code in negative.
+/// Forces black on white, because not every scanner reads an inverted code.
 const BLACK_ON_WHITE: &str = "\x1b[30;107m";
 const COLOURS_OF_BEFORE: &str = "\x1b[0m";
 
-/// A QR code, as lines of text with their colours.
+/// A QR code that displays as coloured lines of text.
 pub(super) struct Picture {
     code: QrCode,
 }
 
 impl Picture {
-    /// The code of a text.
+    /// Encodes a string.
     ///
     /// # Errors
-    /// That the text is longer than the 2,953 bytes of the largest code.
+    /// If the string exceeds the 2,953 bytes of the largest code.
     pub(super) fn of(text: &str) -> Result<Self, ApiError> {
         let code = QrCode::with_error_correction_level(text, EcLevel::L);
         let code = code.map_err(|error| {
@@ -35,17 +35,17 @@ impl Picture {
         Ok(Self { code })
     }
 
-    /// How many characters a line has.
+    /// Returns the width in characters.
     pub(super) fn columns(&self) -> usize {
         self.code.width() + 2 * MARGIN
     }
 
-    /// How many lines there are.
+    /// Returns the height in lines.
     pub(super) fn rows(&self) -> usize {
         self.columns().div_ceil(2)
     }
 
-    /// Whether the module is dark, counted from the corner of the margin.
+    /// Returns whether a module is dark. The coordinates include the margin.
     fn is_dark(&self, x: usize, y: usize) -> bool {
         let inside = |at: usize| at.checked_sub(MARGIN).filter(|at| *at < self.code.width());
         let dark = |(x, y)| self.code[(x, y)] == Color::Dark;
@@ -53,7 +53,7 @@ impl Picture {
     }
 }
 
-/// Ends without a line break.
+/// The output has no trailing line break.
 impl fmt::Display for Picture {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for row in 0..self.rows() {

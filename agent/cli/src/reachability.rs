@@ -10,16 +10,16 @@ use super::table::Table;
 use super::text::UNKNOWN;
 use super::{Client, Console, Outcome};
 
-/// Tell which nodes reach which others.
+/// Show which nodes reach each other.
 #[derive(Debug, Args)]
 pub struct ReachabilityArgs {
-    /// Begin with the node after this one, by name
+    /// Start after the node with this name
     #[arg(long, value_name = "NAME")]
     after: Option<String>,
-    /// How many nodes to ask, at most 48
+    /// The number of nodes to query, at most 48
     #[arg(long, value_name = "N", default_value = "16")]
     limit: NonZeroU32,
-    /// Let these nodes connect with each other first, where they hold no connection
+    /// First connect the nodes that have no connection to each other
     #[arg(long)]
     measure: bool,
 }
@@ -37,7 +37,7 @@ pub(super) async fn reachability(
     console.table(&matrix(&rows))
 }
 
-/// Each row is a node that was asked; each cell, how it reaches the node of the column.
+/// Renders the matrix: each cell shows how the row's node reaches the column's node.
 fn matrix(rows: &[Reach]) -> Table {
     let mut columns: Vec<(&str, &str)> = Vec::new();
     for row in rows {

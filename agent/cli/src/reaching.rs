@@ -1,5 +1,5 @@
-//! Why no agent could be reached on a socket, and what to do: `connect` alone tells only four
-//! different errors apart, and a person has to do eight different things.
+//! Diagnoses a failure to connect to the agent's socket. `connect` distinguishes only four errors,
+//! but there are eight different remedies.
 
 use std::fs;
 use std::io;
@@ -10,42 +10,42 @@ use peerage_api::{ApiError, ErrorCode, SOCKET_PATH_BYTES_MAX};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
-/// What to do where no agent runs.
+/// The hint if no agent is running.
 const START: &str = "start it with `systemctl start peerage` or `peerage agent`; if it uses \
                      another socket, name it with --socket or PEERAGE_SOCKET";
 
-/// What to do where the path cannot be an agent's socket.
+/// The hint if the path cannot be an agent's socket.
 const NAME_ANOTHER: &str = "name the agent's socket with --socket or PEERAGE_SOCKET; \
                             `peerage config show` tells where this host's configuration has it";
 
-/// Why a client does not reach an agent.
+/// Why a client cannot connect to the agent.
 #[derive(Debug, PartialEq, Eq)]
 enum Obstacle {
-    /// The path is longer than the kernel takes.
+    /// The path exceeds the kernel's limit.
     TooLong(usize),
-    /// This folder does not exist.
+    /// This directory does not exist.
     NoFolder(PathBuf),
-    /// This is on the path and is no folder.
+    /// This path component is not a directory.
     NotAFolder(PathBuf),
-    /// This folder may not be entered.
+    /// The user may not enter this directory.
     Closed(PathBuf),
-    /// The folder exists, and holds nothing of that name.
+    /// The directory exists, but the socket does not.
     NoSocket,
-    /// A symbolic link that leads nowhere, or in a circle.
+    /// A dangling or circular symbolic link.
     LinkToNowhere,
-    /// There is something else at the path: "a folder", "a file".
+    /// The path is something else: "a directory", "a file".
     NotASocket(&'static str),
     /// A socket that this user may not write to.
     NotAllowed,
-    /// A socket that nobody listens on.
+    /// A socket without a listener.
     Stale,
-    /// More callers wait for the agent than its queue has room for.
+    /// The agent's accept queue is full.
     Full,
-    /// What the kernel said, where the cause is none of these.
+    /// Any other error from the kernel.
     Other(String),
 }
 
-/// What a client says after this error kept it from reaching an agent on this socket.
+/// Builds the error and hint for a failed connection to `socket`.
 pub(super) fn unreachable(socket: &Path, error: &io::Error) -> ApiError {
     let path = socket.display();
     let (message, hint) = match obstacle(socket, error) {
@@ -125,7 +125,7 @@ fn obstacle(socket: &Path, error: &io::Error) -> Obstacle {
     match fs::metadata(socket) {
         Ok(found) if found.is_dir() => Obstacle::NotASocket("a folder"),
         Ok(found) if !found.file_type().is_socket() => Obstacle::NotASocket("a file"),
-        // A datagram socket, which some log daemons have.
+        // A datagram socket, such as that of a log daemon.
         Ok(_) if said == Some(Errno::PROTOTYPE) => Obstacle::NotASocket("another kind of socket"),
         Ok(_) if said == Some(Errno::CONNREFUSED) => Obstacle::Stale,
         Ok(_) if matches!(said, Some(Errno::ACCESS | Errno::PERM)) => Obstacle::NotAllowed,
@@ -136,7 +136,8 @@ fn obstacle(socket: &Path, error: &io::Error) -> Obstacle {
     }
 }
 
-/// The first of the folders above a path that is not there, is none, or may not be entered.
+/// Returns the problem with the first ancestor of `path` that is missing, not a directory or
+/// inaccessible.
 fn on_the_way(path: &Path) -> Option<Obstacle> {
     let mut folders: Vec<&Path> =
         path.ancestors().skip(1).filter(|folder| !folder.as_os_str().is_empty()).collect();
@@ -153,8 +154,8 @@ fn on_the_way(path: &Path) -> Option<Obstacle> {
     })
 }
 
-/// How this user gets access to a path that is closed to it: as root, and by the group of the file,
-/// if the group's bit in the mode would help.
+/// Returns a hint on how to gain access to `path`: as root, or by joining its group if the mode has
+/// `group_bit`.
 fn way_in(path: &Path, group_bit: u32) -> String {
     let found = fs::metadata(path).ok().filter(|found| found.mode() & group_bit != 0);
     let group = found.and_then(|found| name_in("/etc/group", found.gid()));
@@ -167,13 +168,13 @@ fn way_in(path: &Path, group_bit: u32) -> String {
     }
 }
 
-/// The name of this user, or its number.
+/// Returns the current user's name, or else the uid.
 fn me() -> String {
     let uid = rustix::process::geteuid().as_raw();
     name_in("/etc/passwd", uid).unwrap_or_else(|| format!("uid {uid}"))
 }
 
-/// The name that passwd(5) or group(5) has for a number.
+/// Looks up the name for an id in passwd(5) or group(5).
 fn name_in(file: &str, id: u32) -> Option<String> {
     let text = fs::read_to_string(file).ok()?;
     text.lines().find_map(|line| {
@@ -191,7 +192,7 @@ mod tests {
 
     use super::*;
 
-    /// What is in the way to a socket, after it was really tried.
+    /// Tries to connect, and returns the diagnosis.
     fn found(socket: &Path) -> Obstacle {
         obstacle(socket, &UnixStream::connect(socket).expect_err("nobody is there"))
     }

@@ -11,20 +11,20 @@ use super::table::Table;
 use super::text::short;
 use super::{Client, Console, Outcome};
 
-/// How long the agent may take to start anew under its new identity, and how often it is looked at.
+/// Timeout for the agent to restart with its new identity, and the polling interval.
 const START_MAX: Duration = Duration::from_secs(15);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Give this host an identity of its own, after its disk was copied or it was removed.
+/// Give this host a new identity, after its disk was cloned or it was removed.
 #[derive(Debug, Args)]
 pub struct ResetArgs {
-    /// Take a new key: to the others this host is a new one, which has to join
+    /// Generate a new key: this host becomes a new node and has to join again
     #[arg(long, required = true)]
     identity: bool,
-    /// The data folder of an agent that does not run; root acts there as its owner
+    /// The data directory of a stopped agent; root acts as the directory's owner
     #[arg(long, value_name = "FOLDER")]
     pub data_dir: Option<PathBuf>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -55,7 +55,7 @@ pub(super) async fn reset(args: ResetArgs, client: &Client, console: &mut Consol
     Ok(())
 }
 
-/// Resets the folder of an agent that does not run, by `act`.
+/// Resets the data directory of a stopped agent by calling `act`.
 pub fn reset_stopped(
     args: &ResetArgs,
     folder: &Path,
@@ -97,7 +97,7 @@ fn show(reset: &IdentityReset, console: &mut Console) -> Outcome {
     Ok(())
 }
 
-/// Whether the agent came back under its new identity in time.
+/// Waits for the agent to restart with its new identity. Returns `false` on timeout.
 async fn started(client: &Client, id: &str) -> bool {
     let coming = async {
         loop {

@@ -13,24 +13,24 @@ use super::backup::shown;
 use super::text::{count, short};
 use super::{Client, Console, Outcome};
 
-/// Found a new Data Center out of a backup, or make this host the backup's node again.
+/// Create a new cluster from a backup, or restore the backed-up node on this host.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// What `peerage backup` wrote, or a folder in `backup` of a data folder
+    /// A file from `peerage backup`, or a directory under `backup` in a data directory
     pub file: PathBuf,
-    /// What the new Data Center shall be called, if not as the old one
+    /// The name of the new cluster [default: the old name]
     #[arg(long)]
     name: Option<String>,
-    /// Tell what the backup holds and what would be done, and do nothing
+    /// Only show the backup's contents and what would be done
     #[arg(long)]
     pub dry_run: bool,
-    /// Make this host the node again that made the backup; its agent must not run
+    /// Restore this host as the node that made the backup; its agent must be stopped
     #[arg(long, conflicts_with = "name")]
     pub identity: bool,
-    /// With --identity, the data folder of the agent [default: what the configuration says]
+    /// With --identity, the agent's data directory [default: from the configuration file]
     #[arg(long, value_name = "FOLDER", requires = "identity")]
     pub data_dir: Option<PathBuf>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
 }
@@ -70,7 +70,7 @@ pub(super) async fn restore(args: RestoreArgs, client: &Client, console: &mut Co
     Ok(())
 }
 
-/// Sends the backup in parts; the last one restores it.
+/// Uploads the backup in parts. The last part triggers the restore.
 async fn send(
     file: &Path,
     name: Option<String>,
@@ -98,7 +98,7 @@ async fn send(
     }
 }
 
-/// What a restore would do.
+/// Prints what a restore would do.
 fn would(args: &RestoreArgs, contents: &BackupContents, console: &mut Console) -> Outcome {
     match console.wants_json() {
         true => console.json(contents)?,
@@ -143,7 +143,7 @@ fn taken(contents: &BackupContents) -> String {
     .join(", ")
 }
 
-/// Names what a new Data Center does not take over.
+/// Prints what a new cluster does not inherit from the backup.
 fn leaves(contents: &BackupContents, console: &mut Console) {
     let left = [
         ("members, which can join anew", &contents.members),
@@ -155,10 +155,10 @@ fn leaves(contents: &BackupContents, console: &mut Console) {
     }
 }
 
-/// Asks whether a stopped agent's host is to become the node of a backup.
+/// Asks for confirmation before a stopped agent's host is restored as the backup's node.
 ///
 /// # Errors
-/// How to end, if not.
+/// The exit code, if the user declines or the prompt fails.
 pub fn confirm_return(
     args: &RestoreArgs,
     folder: &Path,
@@ -177,7 +177,7 @@ pub fn confirm_return(
     }
 }
 
-/// Tells that a host has become the node of a backup, or why not.
+/// Prints the result of restoring a host as the backup's node.
 pub fn show_return(outcome: Result<BroughtBack, ApiError>, console: &mut Console) -> Exit {
     let shown = outcome.map_err(Into::into).and_then(|back| {
         if console.wants_json() {

@@ -1,4 +1,4 @@
-//! What a command is given to read: a file that holds a text.
+//! Reads the text files that commands take as input.
 
 use std::fs::File;
 use std::io::Read;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use peerage_api::{ApiError, ErrorCode, text};
 
-/// The text of a file, whichever system it comes from.
+/// Reads a text file of at most `bytes_max` bytes, and decodes it whichever system wrote it.
 pub(super) fn read_text(path: &Path, bytes_max: u64) -> Result<String, ApiError> {
     let wrong = |why: &dyn std::fmt::Display| {
         ApiError::new(ErrorCode::BadRequest, format!("cannot read {}: {why}", path.display()))

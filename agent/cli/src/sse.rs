@@ -1,4 +1,4 @@
-//! Server-sent events, read back into items.
+//! Parses a stream of server-sent events into items.
 
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -12,17 +12,17 @@ use tokio::time::timeout;
 
 use super::answerer::{Answerer, not_understood};
 
-/// The longest item.
+/// Maximum size of an item, in bytes.
 const ITEM_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// For how long a stream may be silent. The agent says every few seconds that it is alive.
+/// Idle timeout of a stream. The agent sends a heartbeat every few seconds.
 const SILENCE_MAX: Duration = HEARTBEAT.saturating_mul(3);
 
 /// An open stream of items.
 #[derive(Debug)]
 pub struct Subscription<T> {
     body: Incoming,
-    /// The agent that tells the stream.
+    /// The agent process that sends the stream.
     agent: Answerer,
     reader: Reader,
     items: PhantomData<fn() -> T>,
@@ -33,11 +33,11 @@ impl<T: DeserializeOwned> Subscription<T> {
         Self { body, agent, reader: Reader::default(), items: PhantomData }
     }
 
-    /// The next item or gap; `None` where the agent has ended the stream.
+    /// Returns the next item or gap, or `None` if the agent ended the stream.
     ///
     /// # Errors
-    /// [`ErrorCode::Unreachable`] where the stream broke or its agent hangs; another code where an
-    /// item makes no sense.
+    /// [`ErrorCode::Unreachable`] if the stream broke or the agent hangs; another code if an item
+    /// is invalid.
     pub async fn next(&mut self) -> Result<Option<Told<T>>, ApiError> {
         loop {
             if let Some(data) = self.reader.item()? {
@@ -61,37 +61,37 @@ impl<T: DeserializeOwned> Subscription<T> {
         }
     }
 
-    /// The place to which the stream has come; another stream can go on from it.
+    /// Returns the id of the last event received, from which a new stream can resume.
     pub fn place(&self) -> Option<&str> {
         self.reader.id.as_deref()
     }
 }
 
-/// Takes bytes, gives the data of one event after the other.
+/// An incremental parser that yields the data of each event.
 #[derive(Debug, Default)]
 struct Reader {
     bytes: Vec<u8>,
-    /// How many of the bytes have been read as lines.
+    /// Number of bytes already consumed as lines.
     read: usize,
-    /// Up to this offset there is no end of a line in the bytes that are not read yet. A long line
-    /// comes in many pieces, and each piece is searched once.
+    /// The unread bytes up to this offset contain no line ending. Avoids rescanning a long line
+    /// that arrives in many chunks.
     searched: usize,
     data: String,
-    /// The id of the event that is being read.
+    /// The id of the event being parsed.
     next_id: Option<String>,
-    /// The id of the last event that was read to its end.
+    /// The id of the last complete event.
     id: Option<String>,
 }
 
 impl Reader {
-    /// The data of the next whole event, if it is here already.
+    /// Returns the data of the next event, if it is complete.
     fn item(&mut self) -> Result<Option<String>, ApiError> {
         while let Some(length) = self.line_bytes() {
             let line = String::from_utf8_lossy(&self.bytes[self.read..self.read + length]);
             let line = line.trim_end_matches('\r');
             let ends = line.is_empty();
             let value = |rest: &str| rest.strip_prefix(' ').unwrap_or(rest).to_owned();
-            // Comments and names are of no use here.
+            // Comments and event names are ignored.
             if let Some(data) = line.strip_prefix("data:") {
                 if !self.data.is_empty() {
                     self.data.push('\n');
@@ -117,7 +117,7 @@ impl Reader {
         Ok(None)
     }
 
-    /// How long the next line is, if its end is here already.
+    /// Returns the length of the next line, if it is complete.
     fn line_bytes(&self) -> Option<usize> {
         let from = self.searched.max(self.read);
         let found = self.bytes[from..].iter().position(|byte| *byte == b'\n')?;

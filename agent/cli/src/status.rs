@@ -28,7 +28,7 @@ pub(super) async fn status(client: &Client, console: &mut Console) -> Outcome {
     Ok(())
 }
 
-/// How often a notice's event happened, where it happened more than once.
+/// Formats how often a notice occurred, if more than once.
 fn repeated(notice: &Notice) -> String {
     match (&notice.since, notice.times) {
         (Some(since), 2..) => format!(" ({} times since {since})", notice.times),
@@ -67,7 +67,7 @@ fn table(status: &Status) -> Table {
     table
 }
 
-/// Where the pages are, and by which certificate a browser knows them.
+/// Formats the port of the web UI and its certificate fingerprint.
 fn pages(web: &Web) -> String {
     match (web.port, &web.message, &web.fingerprint) {
         (Some(port), None, Some(fingerprint)) => {
@@ -77,7 +77,7 @@ fn pages(web: &Web) -> String {
     }
 }
 
-/// How far off the clock is, and against whom.
+/// Formats the clock offset and the number of peers that it was measured against.
 fn clock(clock: &ClockStatus) -> String {
     let (off, peers) = (clock.ahead_ms, count(clock.peers.into(), "other node"));
     let way = if off < 0 { "behind" } else { "ahead of" };
@@ -85,8 +85,7 @@ fn clock(clock: &ClockStatus) -> String {
     format!("{} {way} {peers}{writes}", HowLong::ms(off.unsigned_abs()))
 }
 
-/// The number of members that are alive is always told, the other numbers only where they are not
-/// zero.
+/// Formats the member counts. The alive count is always shown, the others only if non-zero.
 fn members(counts: &MemberCounts) -> String {
     let states = [
         ("suspect", counts.suspect),

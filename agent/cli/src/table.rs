@@ -1,13 +1,13 @@
-//! Columns that line up.
+//! Text tables with aligned columns.
 
 use std::fmt;
 
 use super::text::one_line;
 
-/// Between two columns.
+/// Number of spaces between columns.
 const GAP: usize = 2;
 
-/// Rows of cells, printed with each column as wide as its widest cell. The last column runs free.
+/// Rows of cells. Each column is as wide as its widest cell, and the last one is not padded.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     rows: Vec<Vec<String>>,
@@ -15,7 +15,7 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// A table with these headings; none where the list is empty.
+    /// Creates a table with these headings, or without a heading row if the list is empty.
     pub(super) fn new(headings: &[&str]) -> Self {
         let mut table = Self::default();
         if !headings.is_empty() {
@@ -24,13 +24,13 @@ impl Table {
         table
     }
 
-    /// Moves the table to the right.
+    /// Indents the table.
     pub(super) fn indented(mut self, columns: usize) -> Self {
         self.indent = columns;
         self
     }
 
-    /// Adds a row. A cell is one line: breaks in it are shown as spaces.
+    /// Adds a row. Line breaks in a cell become spaces.
     pub(super) fn row(&mut self, cells: impl IntoIterator<Item = impl AsRef<str>>) {
         self.rows.push(cells.into_iter().map(|text| one_line(text.as_ref())).collect());
     }

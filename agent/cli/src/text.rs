@@ -1,31 +1,30 @@
-//! Values as people read them: ages, sizes, ids and values of fields, and `-` for the unknown.
+//! Formats ages, sizes, ids and field values for display.
 
 use peerage_api::is_sealed;
 use peerage_api::settings::Fields;
 use peerage_api::values;
 use serde_json::Value;
 
-/// What stands for the unknown.
+/// The placeholder for an unknown value.
 pub(super) const UNKNOWN: &str = "-";
 
-/// What stands for the path to a member that is alive, and with which no connection is held.
+/// The path shown for a member that is alive but not connected.
 pub(super) const NOT_MEASURED: &str = "not measured";
 
-/// How many characters of an id or digest are shown to people.
+/// Number of characters shown of an id or digest.
 const SHORT_CHARS: usize = 8;
 
-/// The beginning of an id or digest, enough to tell a few apart.
+/// Returns the short prefix of an id or digest.
 pub(super) fn short(id: &str) -> &str {
     id.char_indices().nth(SHORT_CHARS).map_or(id, |(end, _)| &id[..end])
 }
 
-/// A text that is safe to print: control characters in a name or message from elsewhere are spelt
-/// out, so that they cannot move the cursor or hide the text beside them. Line breaks stay.
+/// Escapes control characters, so that untrusted text cannot move the cursor or hide other text.
+/// Line breaks are kept.
 pub(super) fn printable(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
-        // These characters change the direction of the text that follows, so that it reads as
-        // something else.
+        // Bidirectional control characters reorder the following text and can disguise it.
         let turns = matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
         if turns || (c.is_control() && c != '\n' && c != '\t') {
             safe.extend(c.escape_default());
@@ -36,18 +35,18 @@ pub(super) fn printable(text: &str) -> String {
     safe
 }
 
-/// As [`printable`], in one line: breaks in it are shown as spaces.
+/// Like [`printable`], and also replaces line breaks and tabs with spaces.
 pub(super) fn one_line(text: &str) -> String {
     printable(text).replace(['\n', '\t'], " ")
 }
 
-/// The text, or `-`.
+/// Returns the string, or `-` if it is missing or empty.
 pub(super) fn or_unknown(text: Option<&str>) -> &str {
     text.filter(|text| !text.is_empty()).unwrap_or(UNKNOWN)
 }
 
-/// An age in its largest unit, for a cell of a table: `0.4s`, `12s`, `5m`, `3h`, `2d`, `3y`. In
-/// sentences `HowLong` is used instead.
+/// Formats an age in its largest unit, for a table cell: `0.4s`, `12s`, `5m`, `3h`, `2d`, `3y`.
+/// Sentences use `HowLong` instead.
 pub(super) fn age(seconds: f64) -> String {
     match seconds.max(0.0) {
         s if s < 9.95 => format!("{s:.1}s"),
@@ -59,7 +58,7 @@ pub(super) fn age(seconds: f64) -> String {
     }
 }
 
-/// A size in its largest unit.
+/// Formats a size in its largest unit.
 pub(super) fn size(bytes: u64) -> String {
     match bytes {
         b if b < 1_000 => format!("{b} B"),
@@ -68,13 +67,13 @@ pub(super) fn size(bytes: u64) -> String {
     }
 }
 
-/// A count with its noun: `1 node`, `2 nodes`.
+/// Formats a count with its noun: `1 node`, `2 nodes`.
 pub(super) fn count(n: u64, noun: &str) -> String {
     format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }
 
-/// A value as `set` would take it: a string without quotes, unless it would be read as something
-/// else then.
+/// Formats a value as input for `set`. A string is quoted only if it would otherwise parse as
+/// something else.
 pub(super) fn value(value: &Value) -> String {
     match value {
         secret if is_sealed(secret) => "(secret)".to_owned(),
@@ -88,7 +87,7 @@ fn reads_back(text: &str) -> bool {
     !text.is_empty() && !text.contains('\n') && read.is_ok_and(|read| read.as_str() == Some(text))
 }
 
-/// A value for scripts: a string without quotes.
+/// Formats a value for scripts: strings are never quoted.
 pub(super) fn bare(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -96,7 +95,7 @@ pub(super) fn bare(value: &Value) -> String {
     }
 }
 
-/// What a change did: `set a=1 b=2, unset c`, or `removed`.
+/// Describes a change: `set a=1 b=2, unset c`, or `removed`.
 pub(super) fn change(set: &Fields, unset: &[String], removed: bool) -> String {
     if removed {
         return "removed".to_owned();

@@ -1,5 +1,4 @@
-//! How a command gets Join Information: from an argument, from stdin, from a file, or from the
-//! terminal.
+//! Reads Join Information from an argument, stdin, a file or a prompt.
 
 use std::path::Path;
 
@@ -9,14 +8,14 @@ use peerage_api::{ApiError, ErrorCode, text};
 use super::source::read_text;
 use super::{Console, Stop};
 
-/// The longest file that is read as Join Information.
+/// Maximum size of a Join Information file, in bytes.
 const TOKEN_FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// The Join Information from an argument, from stdin (`-`), from a file, or from the person at the
-/// terminal. A terminal may have broken it into lines; it contains no white space of its own.
+/// Reads Join Information from an argument, stdin (`-`), a file or a prompt. White space is
+/// removed, since a terminal may have wrapped it.
 ///
 /// # Errors
-/// No Join Information was given, or nobody can be asked for it.
+/// If none was given and there is no terminal to prompt on.
 pub(super) fn token_of(
     argument: Option<&str>,
     file: Option<&Path>,
@@ -45,13 +44,13 @@ pub(super) fn token_of(
     Ok(token)
 }
 
-/// Reads stdin line by line until the Join Information is whole, however a terminal has wrapped it;
-/// no further, so that an answer or a password can follow it.
+/// Reads lines from stdin until the Join Information is complete. Reads no further, so that a
+/// confirmation or password can follow.
 fn lines_of_token(console: &mut Console) -> Result<String, Stop> {
     let mut text = String::new();
     while let Some(line) = console.read_line()? {
         if text::says_nothing(&line) {
-            // A person who has pasted a part, and then an empty line, waits for an answer.
+            // An empty line after a partial paste means that the user gives up.
             if console.can_ask() && !text.is_empty() {
                 break;
             }

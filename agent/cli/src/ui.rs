@@ -1,4 +1,4 @@
-//! `peerage ui`: a link that signs in whoever asks for it.
+//! `peerage ui`: prints a one-time sign-in link for the caller.
 
 use peerage_api::access::MakeLink;
 

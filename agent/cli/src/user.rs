@@ -1,4 +1,4 @@
-//! `peerage user`: the users of the Data Center, and what they may do.
+//! `peerage user`: the cluster's users and their permissions.
 
 use clap::{Args, Subcommand};
 use peerage_api::access::{
@@ -13,128 +13,128 @@ use super::table::Table;
 use super::text::{or_unknown, short};
 use super::{Client, Console, Outcome, Stop};
 
-/// Manage the users of the Data Center.
+/// Manage the cluster's users.
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
     /// Add a user
     Add(AddArgs),
     /// List the users
     List,
-    /// Tell what is known of a user
+    /// Show the details of a user
     Show {
-        /// Its name, or its id
+        /// The user's name or id
         name: String,
     },
     /// Change a user
     Set(SetArgs),
-    /// End the sessions of a user, and block its sign-in and tokens until it is enabled again
+    /// End a user's sessions, and block sign-in and tokens until the user is enabled again
     Disable {
-        /// Its name, or its id
+        /// The user's name or id
         name: String,
     },
-    /// Let a user sign in again
+    /// Allow a user to sign in again
     Enable {
-        /// Its name, or its id
+        /// The user's name or id
         name: String,
     },
-    /// Remove a user for good, with its tokens and the grants to it
+    /// Remove a user permanently, with their tokens and grants
     Remove {
-        /// Its name, or its id
+        /// The user's name or id
         name: String,
     },
-    /// Give a user another password; it is signed out everywhere
+    /// Change a user's password, which signs them out everywhere
     Passwd {
-        /// Its name, or its id
+        /// The user's name or id
         name: String,
         /// Read the password from the first line of stdin
         #[arg(long)]
         password_stdin: bool,
-        /// Also revoke all its tokens. Use this if the old password was stolen
+        /// Also revoke all their tokens. Use this if the old password was stolen
         #[arg(long)]
         revoke_tokens: bool,
     },
-    /// Have a user show a one-time code from an app beside its password
+    /// Require a TOTP code in addition to a user's password
     Totp(TotpArgs),
-    /// Tell whether a user may do something, and why
+    /// Check whether a user has a privilege on a path, and show why
     Can {
-        /// Its name, or its id
+        /// The user's name or id
         name: String,
-        /// The right, such as settings.modify; `peerage role list` shows all
+        /// The privilege, such as settings.modify; `peerage role list` shows all
         right: String,
         /// The path, such as /settings/storage/nas1
         path: String,
     },
-    /// List the sessions that the nodes have seen, yours or those of a user
+    /// List your sessions or those of a user, as seen by the nodes
     Sessions(SessionsArgs),
-    /// Sign a user out, everywhere
+    /// Sign a user out everywhere
     SignOut {
-        /// Its name, or its id
+        /// The user's name or id
         name: String,
     },
 }
 
 #[derive(Debug, Args)]
 pub struct AddArgs {
-    /// Its name
+    /// The user's name
     name: String,
-    /// Read its password from the first line of stdin
+    /// Read the password from the first line of stdin
     #[arg(long)]
     password_stdin: bool,
-    /// Put it into this group; may be repeated
+    /// Add the user to this group; may be repeated
     #[arg(long, value_name = "GROUP")]
     group: Vec<String>,
-    /// Note this beside it
+    /// A comment
     #[arg(long, value_name = "TEXT")]
     comment: Option<String>,
-    /// Its mail address
+    /// The email address
     #[arg(long, value_name = "ADDRESS")]
     mail: Option<String>,
-    /// After how long it expires, such as 30d [default: never]
+    /// Expire after this time, such as 30d [default: never]
     #[arg(long, value_name = "SPAN")]
     expires: Option<Span>,
 }
 
 #[derive(Debug, Args)]
 pub struct SetArgs {
-    /// Its name, or its id
+    /// The user's name or id
     user: String,
-    /// Its new name
+    /// The new name
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Note this beside it; an empty text takes the note away
+    /// A comment; an empty string removes it
     #[arg(long, value_name = "TEXT")]
     comment: Option<String>,
-    /// Its mail address; an empty text takes it away
+    /// The email address; an empty string removes it
     #[arg(long, value_name = "ADDRESS")]
     mail: Option<String>,
-    /// After how long it expires, from now; 0 for never
+    /// Expire after this time from now; 0 for never
     #[arg(long, value_name = "SPAN")]
     expires: Option<Span>,
-    /// Put it into this group; may be repeated
+    /// Add the user to this group; may be repeated
     #[arg(long, visible_alias = "group", value_name = "GROUP")]
     join: Vec<String>,
-    /// Take it out of this group; may be repeated
+    /// Remove the user from this group; may be repeated
     #[arg(long, value_name = "GROUP")]
     quit: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub struct TotpArgs {
-    /// Its name, or its id
+    /// The user's name or id
     name: String,
-    /// Let the password be enough from now on
+    /// Disable TOTP, so that the password is enough
     #[arg(long)]
     off: bool,
-    /// Read the key that the app has, and on the next line a code that it shows, from stdin
+    /// Read the TOTP key, and on the next line a current code, from stdin
     #[arg(long, conflicts_with = "off")]
     stdin: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct SessionsArgs {
-    /// The user; without it your own sessions are meant
+    /// The user; if omitted, your own sessions
     name: Option<String>,
-    /// End the session with this id, or this beginning of it
+    /// End the session with this id or id prefix
     #[arg(long, value_name = "ID")]
     end: Option<String>,
 }
@@ -224,7 +224,7 @@ fn print_password_change(changed: &PasswordChanged, console: &mut Console) -> Ou
     Ok(())
 }
 
-/// A new password: from stdin, or asked for twice at the terminal.
+/// Reads a new password from stdin, or prompts for it twice.
 fn new_password(from_stdin: bool, console: &mut Console) -> Result<String, Stop> {
     if from_stdin {
         return Ok(console.read_line()?.unwrap_or_default());
@@ -246,8 +246,8 @@ fn new_password(from_stdin: bool, console: &mut Console) -> Result<String, Stop>
     Ok(first)
 }
 
-/// Shows a new key for the app, asks for a code that the app makes of it, and prints the recovery codes.
-/// Without a terminal it prints the key alone; the code then comes with `--stdin`.
+/// Enrols TOTP: shows a new key, asks for a code generated from it, and prints the recovery codes.
+/// Without a terminal it prints only the key; the code is then passed with `--stdin`.
 async fn totp(args: TotpArgs, client: &Client, console: &mut Console) -> Outcome {
     let TotpArgs { name: user, off, stdin } = args;
     let mut request = SetCodes { user, off, ..SetCodes::default() };
@@ -271,7 +271,7 @@ async fn totp(args: TotpArgs, client: &Client, console: &mut Console) -> Outcome
         set = loop {
             request.code = console.secret("The code that the app shows now")?;
             match client.call(&request).await {
-                // The app has this key already, so a slip must not make another one.
+                // The app already has this key, so a typo must not generate a new one.
                 Err(error) if error.code == ErrorCode::BadRequest && request.code.is_some() => {
                     console.warn(&error.message);
                 }

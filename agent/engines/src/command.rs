@@ -1,4 +1,4 @@
-//! The command lines of engines that have no socket.
+//! Runs the command-line tools of engines that have no socket.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -8,11 +8,11 @@ use tokio::process::Command;
 
 use super::driver::Trouble;
 
-/// Runs a command as root, or as this user, and answers with what it printed. Under systemd it runs as a unit of its own,
-/// so that a guest inherits neither the sandbox nor the control group of this process.
+/// Runs a command as root, or as `user`, and returns its stdout. Under systemd it runs in a
+/// transient unit, so that a guest inherits neither the sandbox nor the cgroup of this process.
 ///
 /// # Errors
-/// This process is not root's; or the command failed, with its own words.
+/// If this process is not root, or if the command fails; the error includes its output.
 pub(super) async fn run(user: Option<u32>, words: &[&str]) -> Result<String, Trouble> {
     if !rustix::process::geteuid().is_root() {
         return Err(Trouble::new(Health::Denied, format!("only root can run {}", words[0])));
@@ -29,7 +29,7 @@ pub(super) async fn run(user: Option<u32>, words: &[&str]) -> Result<String, Tro
         }
         command.args(["--", words[0]]);
     }
-    // systemd puts the values of variables into a command line.
+    // systemd expands variables in a command line.
     if words.iter().any(|word| word.contains('$')) {
         return Err(Trouble::failed("a name with $ cannot stand in a command line"));
     }

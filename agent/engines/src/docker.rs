@@ -1,4 +1,4 @@
-//! Docker, and Podman, which speaks the same API (Docker Engine API, from version 1.24 on).
+//! Driver for Docker and Podman, which implement the same API (Docker Engine API 1.24 and later).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -23,28 +23,29 @@ use super::finding::Site;
 use super::http::{Client, json};
 use super::{processes, systemd};
 
-/// The newest version of the API that this code was written for. The lower of this and the engine's is spoken.
+/// Newest API version that this code supports. The lower of this and the engine's version is used.
 const VERSION: (u32, u32) = (1, 52);
 
-/// How long one container may take to be inspected, and how long a list goes on inspecting. One stuck container must not
-/// hide the others.
+/// Timeout for inspecting one container, and the time budget for all inspections of one listing.
+/// One stuck container must not hide the others.
 const INSPECT_MAX: Duration = Duration::from_secs(1);
 
-/// After how long a list asks a container again that has not answered.
+/// Delay before a failed inspection is retried.
 const INSPECT_AGAIN: Duration = Duration::from_secs(30);
 
-/// How many seconds a container has to end, where it says nothing else.
+/// Default stop timeout of a container, in seconds.
 const STOP_SECONDS: u64 = 10;
 
-/// How long one event may be, in bytes, and how many may wait.
+/// Maximum size of one event, in bytes.
 const EVENT_BYTES_MAX: usize = 256 * 1024;
 const EVENTS_MAX: usize = 1024;
 
-/// The beginnings of the actions that change nothing that is listed. Health checks cause many of them.
+/// Prefixes of event actions that do not affect the listing. Health checks generate many of them.
 const QUIET: [&str; 9] =
     ["exec", "health_status", "attach", "detach", "resize", "top", "archive", "copy", "export"];
 
-/// The labels that name a manager. podman-compose names a unit that does not exist, so Compose comes first.
+/// Labels that identify a container's manager. Compose precedes systemd because podman-compose
+/// names a unit that does not exist.
 const MANAGERS: [(&str, ManagerKind); 4] = [
     ("com.docker.swarm.service.name", ManagerKind::Swarm),
     ("io.kubernetes.pod.name", ManagerKind::Kubernetes),
@@ -55,13 +56,13 @@ const MANAGERS: [(&str, ManagerKind); 4] = [
 pub(super) struct Docker {
     site: Site,
     client: Client,
-    /// What paths begin with, such as `/v1.41`.
+    /// The API version prefix of request paths, such as `/v1.41`.
     prefix: String,
-    /// By id: the state in which a container was inspected, and what that told.
+    /// Cached inspections by container id, each with the container's state at that time.
     inspected: BTreeMap<String, (String, Inspected)>,
-    /// Whether the last list must be read again: it had no time to inspect all containers, or an inspection failed.
+    /// Whether the listing must be repeated, because it ran out of time or an inspection failed.
     is_behind: bool,
-    /// The ids of the containers that events were about.
+    /// The ids of containers that had an event, and the task that reads them.
     events: Option<(mpsc::Receiver<String>, AbortOnDropHandle<()>)>,
 }
 
@@ -98,7 +99,7 @@ struct Inspected {
     state: Process,
     config: Config,
     host_config: HostConfig,
-    /// When the container failed to tell all this.
+    /// When the inspection failed, if it did.
     #[serde(skip)]
     failed: Option<Instant>,
 }
@@ -106,7 +107,7 @@ struct Inspected {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Config {
-    /// In seconds; below 0 for never.
+    /// In seconds; negative means no timeout.
     stop_timeout: Option<i64>,
 }
 
@@ -152,7 +153,7 @@ impl Docker {
     ) -> Result<T, Trouble> {
         let mut answer =
             self.client.ask(Method::GET, &format!("{}{path}", self.prefix), "").await?;
-        // An engine that has dropped our version speaks its own where a path names none.
+        // An engine that no longer supports our version uses its own if the path has no version.
         if answer.status() == StatusCode::BAD_REQUEST && !take(&mut self.prefix).is_empty() {
             answer = self.client.ask(Method::GET, path, "").await?;
         }
@@ -163,7 +164,8 @@ impl Docker {
         self.get(&format!("/containers/{}/json", url_encoded(id, false))).await
     }
 
-    /// The first process of a container, 0 where it is stopped; `None` where there is no such container.
+    /// Returns the pid of a container's init process: 0 if it is stopped, `None` if there is no
+    /// such container.
     async fn pid_of(&mut self, name: &str) -> Result<Option<u32>, Trouble> {
         let path = format!("{}/containers/{}/json", self.prefix, url_encoded(name, false));
         match self.client.ask(Method::GET, &path, "").await? {
@@ -174,7 +176,7 @@ impl Docker {
 
     fn guest(&self, listed: Listed) -> Guest {
         let Listed { id, names, image, state, labels, network_settings } = listed;
-        // A linked container has further names, with the name of the other in front.
+        // A linked container has extra names, prefixed with the other container's name.
         let names = names.iter().flatten().map(|name| name.trim_start_matches('/'));
         let name = names.min_by_key(|name| name.contains('/')).unwrap_or(&id);
         let name = self
@@ -182,8 +184,8 @@ impl Docker {
             .owner
             .as_ref()
             .map_or_else(|| name.to_owned(), |user| format!("{name}@{user}"));
-        // dockerd sends the event `die` before its list shows the end, and no event follows. The
-        // inspection came after the list, and knows of the end.
+        // dockerd sends the `die` event before its list shows the exit, and no further event
+        // follows. The inspection ran after the listing, so it shows the exit.
         let later = self.inspected.get(&id).and_then(|(_, it)| it.state.status.clone());
         let runs = |word: &str| !state_of(word).is_off();
         let (word, network_settings) = match (state.unwrap_or_default(), later) {
@@ -248,7 +250,8 @@ impl Driver for Docker {
             version.and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
         let spoken = version.map(|theirs| VERSION.min(theirs));
         self.prefix = spoken.map(|(major, minor)| format!("/v{major}.{minor}")).unwrap_or_default();
-        // Events were missed. A container whose process still runs has not changed.
+        // Events may have been missed. Keep only inspections of containers whose process still
+        // runs.
         self.inspected.retain(|_, (_, inspected)| processes::exists(inspected.state.pid));
         accepted(answer).map(drop)
     }
@@ -261,7 +264,8 @@ impl Driver for Docker {
         }
         let (sender, ids) = mpsc::channel(EVENTS_MAX);
         let reading = tokio::spawn(async move {
-            // An engine without events is listed anew after each break.
+            // If the engine has no event stream, the guests are listed again after each reconnect
+            // delay.
             if answer.status().is_success() {
                 read_events(answer.into_body(), sender).await;
             }
@@ -294,7 +298,7 @@ impl Driver for Docker {
                 break;
             }
             let inspected = timeout(INSPECT_MAX, self.inspect(id)).await.ok().and_then(Result::ok);
-            // Only the inspection or a later list knows of a container that has just died.
+            // Only the inspection or a later listing reveals a container that has just died.
             self.is_behind |= inspected.is_none();
             let failed = Inspected { failed: Some(Instant::now()), ..Inspected::default() };
             self.inspected.insert(id.to_owned(), (state.to_owned(), inspected.unwrap_or(failed)));
@@ -319,7 +323,8 @@ impl Driver for Docker {
     }
 }
 
-/// Starts or stops a container: through its unit where it has one, since systemd would undo it otherwise.
+/// Starts or stops a container. Uses its systemd unit if it has one, because systemd would
+/// otherwise undo the action.
 pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
     let mut docker = Docker::new(site);
     docker.connect().await?;
@@ -330,8 +335,8 @@ pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> 
         let pid = docker.pid_of(name).await?;
         if systemd::runs(site.source, unit, [name, &order.id], pid.filter(|pid| *pid != 0)).await? {
             let taken = systemd::act(site.source.user, unit, order.action).await?;
-            // A container that somebody has started by hand outlives the stop of its unit.
-            // Podman answers with an error while it removes a container, which has stopped then.
+            // A container that was started manually survives the stop of its unit. Podman returns
+            // an error while it removes a container, which has stopped by then.
             let runs = |pid: Result<Option<_>, Trouble>| matches!(pid, Ok(Some(1..)));
             if order.action != Action::Stop || !runs(docker.pid_of(name).await) {
                 return Ok(taken);
@@ -340,7 +345,7 @@ pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> 
             return Ok(Taken::NoUnit);
         }
     }
-    // Without a time, Podman kills a container at once for a restart.
+    // Without an explicit timeout, Podman kills a container immediately on restart.
     let ends = matches!(order.action, Action::Stop | Action::Restart);
     let Inspected { config, host_config, .. } =
         if ends { docker.inspect(&order.id).await? } else { Inspected::default() };
@@ -354,13 +359,13 @@ pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> 
     if answer.status() != StatusCode::NOT_MODIFIED {
         accepted(answer)?;
     }
-    // No exit code tells of a kill after a restart, or of a container that is removed.
+    // After a restart, or for an auto-removed container, no exit code reveals a kill.
     let has_code = order.action == Action::Stop && !host_config.auto_remove;
     let is_late = seconds.is_some_and(|seconds| begun.elapsed().as_secs() >= seconds);
     Ok(if is_late && !has_code { Taken::Killed } else { Taken::Done })
 }
 
-/// Passes on the id of each container that an event is about. An event may come in pieces.
+/// Sends the container id of each relevant event. An event may span several frames.
 async fn read_events(mut body: Incoming, ids: mpsc::Sender<String>) {
     #[derive(Default, Deserialize)]
     #[serde(default, rename_all = "PascalCase")]
@@ -397,7 +402,7 @@ async fn read_events(mut body: Incoming, ids: mpsc::Sender<String>) {
     }
 }
 
-/// The body of an answer that tells success; otherwise the engine's own words.
+/// Returns the body of a successful response, or the engine's error message.
 fn accepted(answer: Response<Bytes>) -> Result<Bytes, Trouble> {
     #[derive(Deserialize)]
     struct Refusal {

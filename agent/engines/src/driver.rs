@@ -1,4 +1,4 @@
-//! What all engines have in common.
+//! The driver trait and the error type shared by all engines.
 
 use std::fmt::Display;
 use std::io;
@@ -7,16 +7,16 @@ use std::time::UNIX_EPOCH;
 
 use peerage_model::guests::{Guest, Health};
 
-/// How much of an engine's words is passed on, in characters.
+/// Maximum length of an engine's error message, in characters.
 const WORDS_MAX: usize = 300;
 
-/// Why an engine did not do what it was asked.
+/// An error from a request to an engine.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct Trouble {
-    /// How it answers.
+    /// The engine health that this error implies.
     pub health: Health,
-    /// What is wrong, in the engine's own words where it has any.
+    /// The error message, from the engine itself if it gave one.
     pub why: String,
 }
 
@@ -30,7 +30,7 @@ impl Trouble {
         Self::new(Health::Failed, why)
     }
 
-    /// A socket or a file of the engine cannot be opened.
+    /// Converts an error from opening one of the engine's sockets or files.
     pub(super) fn at(path: &Path, error: &io::Error) -> Self {
         let path = path.display();
         match error.kind() {
@@ -41,7 +41,7 @@ impl Trouble {
             io::ErrorKind::ConnectionRefused => {
                 Self::new(Health::Absent, format!("nobody listens on {path}"))
             }
-            // The queue of its socket is full.
+            // The socket's listen backlog is full.
             io::ErrorKind::WouldBlock => {
                 Self::new(Health::Hung, format!("it takes no calls on {path}"))
             }
@@ -50,28 +50,30 @@ impl Trouble {
     }
 }
 
-/// The way to one engine. The caller bounds the time of each call, and makes one call at a time.
+/// A client for one engine. The caller applies a timeout to each call and makes one call at a time.
 pub(super) trait Driver: Send {
-    /// Begins to talk with the engine.
+    /// Connects to the engine.
     fn connect(&mut self) -> impl Future<Output = Result<(), Trouble>> + Send;
 
-    /// Subscribes to its events.
+    /// Subscribes to the engine's events.
     fn follow(&mut self) -> impl Future<Output = Result<(), Trouble>> + Send;
 
-    /// All its guests.
+    /// Lists all guests.
     fn list(&mut self) -> impl Future<Output = Result<Vec<Guest>, Trouble>> + Send;
 
-    /// Returns when the list may be another one; `false` where the events have ended. May be dropped at any time.
+    /// Waits until the guest list may have changed. Returns `false` if the event stream has ended.
+    /// Cancel-safe.
     fn changed(&mut self) -> impl Future<Output = bool> + Send;
 
-    /// Asks whether it still answers.
+    /// Checks that the engine still responds.
     fn ping(&mut self) -> impl Future<Output = Result<(), Trouble>> + Send;
 
-    /// Closes all connections, so that an idle engine can end.
+    /// Closes all connections, so that an idle engine can exit.
     fn disconnect(&mut self) -> impl Future<Output = ()> + Send;
 }
 
-/// A time of RFC 3339 in milliseconds since 1970; `None` for the year 1, by which engines say "never".
+/// Parses an RFC 3339 time into Unix milliseconds. Returns `None` for the year 1, which engines use
+/// for "never".
 pub(super) fn time_ms(text: &str) -> Option<u64> {
     let (local, ahead_s) = match text.strip_suffix('Z') {
         Some(local) => (local, 0),

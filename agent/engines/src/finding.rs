@@ -1,4 +1,5 @@
-//! Which engines this host has, and the signs by which a sleeping engine shows a change. Nothing here talks to an engine.
+//! Discovers the engines on this host, and the files whose modification times reveal changes while
+//! an engine is idle. Nothing here connects to an engine.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,39 +9,41 @@ use std::time::SystemTime;
 use nix::unistd::{Uid, User};
 use peerage_model::guests::{Engine, Source};
 
-/// Where the configuration says that engines are; `None` for an engine that is off. Others are looked for.
+/// Configured engine paths. `None` disables an engine; engines without an entry are auto-detected.
 pub type Places = BTreeMap<Engine, Option<PathBuf>>;
 
-/// The system bus of D-Bus.
+/// Socket of the D-Bus system bus.
 pub(super) const BUS: &str = "/run/dbus/system_bus_socket";
 
-/// The table of all unix sockets, which every user may read (proc_net(5)).
+/// The table of all Unix sockets, readable by every user (proc_net(5)).
 pub(super) const SOCKETS: &str = "/proc/net/unix";
 
-/// How many users' own Podmans are listed.
+/// Maximum number of users whose rootless Podman is listed.
 const USERS_MAX: usize = 32;
 
-/// The databases of root's Podman, before and from version 4.8. Podman writes them at each change, and not for a list.
+/// The databases of rootful Podman, before and since version 4.8. Podman writes them on every
+/// change, but not for a listing.
 const PODMAN_DATABASES: [&str; 2] =
     ["/var/lib/containers/storage/libpod/bolt_state.db", "/var/lib/containers/storage/db.sql"];
 
-/// One engine of this host, and where it is.
+/// An engine on this host and its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Site {
-    /// Which.
+    /// The engine, and its user if it is rootless.
     pub source: Source,
-    /// Its socket, or its folder.
+    /// The engine's socket or directory.
     pub place: PathBuf,
-    /// Whether a configuration names the place. Then nothing is assumed about the engine's units and files.
+    /// Whether the path comes from the configuration. If so, nothing is assumed about the engine's
+    /// units and files.
     pub is_configured: bool,
-    /// The name of the user whose own engine it is.
+    /// The name of the user who owns a rootless engine.
     pub(super) owner: Option<String>,
 }
 
-/// Files with the times of their last changes.
+/// Paths with their modification times.
 pub(super) type Signs = Vec<(PathBuf, Option<SystemTime>)>;
 
-/// All engines of this host. It reads files, and so may block.
+/// Discovers all engines on this host. Reads files, so it may block.
 pub fn find(places: &Places) -> Vec<Site> {
     let mut sites = Vec::new();
     for engine in Engine::ALL {
@@ -61,12 +64,13 @@ pub fn find(places: &Places) -> Vec<Site> {
 }
 
 impl Site {
-    /// An engine at a place that a configuration names.
+    /// Creates a site for an engine at a configured path.
     pub fn at(source: Source, place: PathBuf) -> Self {
         Self { source, place, is_configured: true, owner: None }
     }
 
-    /// An engine at its usual place; `None` where it is not installed. It reads files, and so may block.
+    /// Looks for an engine at its default location. Returns `None` if it is not installed. Reads
+    /// files, so it may block.
     pub fn usual(source: Source) -> Option<Self> {
         let first = |paths: &[&str]| paths.iter().map(PathBuf::from).find(|path| path.exists());
         let beside = |programs: &[&str], place: &str| first(programs).map(|_| PathBuf::from(place));
@@ -76,7 +80,7 @@ impl Site {
             }
             (_, Some(_)) | (Engine::Other, _) => None,
             (Engine::Docker, _) => {
-                // The package podman-docker makes this a link to Podman's socket.
+                // The podman-docker package makes this a symlink to Podman's socket.
                 let is_podman =
                     fs::read_link("/run/docker.sock").is_ok_and(|to| to.ends_with("podman.sock"));
                 beside(
@@ -122,8 +126,9 @@ impl Site {
         Some(Self { source, place, is_configured: false, owner })
     }
 
-    /// The name of the units by which systemd starts the engine at its first call, without `.socket` and `.service`.
-    /// Such an engine does not end by itself: if it does not run, somebody wants it so.
+    /// Returns the base name, without `.socket` or `.service`, of the units that socket-activate
+    /// the engine. Such an engine never exits on its own, so if it is not running, it was stopped
+    /// on purpose.
     pub(super) fn units(&self) -> Option<&'static str> {
         match self.source.engine {
             _ if self.is_configured => None,
@@ -135,17 +140,18 @@ impl Site {
         }
     }
 
-    /// What changes when the engine is started. It may block.
+    /// Returns the modification times of the files that change when the engine starts. May block.
     pub(super) fn signs_of_life(&self) -> Signs {
         let invocation =
             self.units().map(|unit| format!("/run/systemd/units/invocation:{unit}.service"));
-        // The place of the others is a folder, which may be the very thing that hangs.
+        // The other engines are located by a directory, and access to it may be what hangs.
         let is_socket = !matches!(self.source.engine, Engine::Lxc | Engine::Pve | Engine::Qemu);
         let socket = is_socket.then(|| self.place.clone());
         socket.into_iter().chain(invocation.map(PathBuf::from)).map(sign).collect()
     }
 
-    /// What changes with the guests of an engine that ends when it is idle; `None` for other engines. It may block.
+    /// Returns the modification times of the files that change with the guests of an engine that
+    /// exits when idle, or `None` for other engines. May block.
     pub(super) fn signs_of_change(&self) -> Option<Signs> {
         match (self.source.engine, self.source.user) {
             _ if self.is_configured => None,
@@ -170,7 +176,7 @@ impl Site {
                         .collect(),
                 )
             }
-            // The database of a user lies in its home, which is closed to the hands.
+            // A user's database is in their home directory, which the helper cannot access.
             (Engine::Podman, Some(user)) => {
                 let folders = ["crun", "runc", "libpod/tmp/exits", "containers/overlay-containers"];
                 let folders =
@@ -181,14 +187,15 @@ impl Site {
         }
     }
 
-    /// Whether these signs show every change of a guest that runs. Otherwise events are followed while one does.
+    /// Returns whether these files reveal every change to a running guest. If not, the driver stays
+    /// subscribed to events while a guest runs.
     pub(super) fn tells_all(&self, signs: &Signs) -> bool {
         let is_database = |path: &Path| PODMAN_DATABASES.iter().any(|one| path == Path::new(one));
         signs.iter().any(|(path, changed)| changed.is_some() && is_database(path))
     }
 }
 
-/// What lies in a folder, in order; nothing where it cannot be read.
+/// Returns the sorted entries of a directory, or nothing if it cannot be read.
 pub(super) fn entries(folder: &Path) -> Vec<PathBuf> {
     let all = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut all: Vec<PathBuf> = all.take(4 * peerage_model::guests::GUESTS_MAX).collect();
@@ -196,13 +203,14 @@ pub(super) fn entries(folder: &Path) -> Vec<PathBuf> {
     all
 }
 
-/// A file with the time of its last change.
+/// Returns the path with its modification time.
 pub(super) fn sign(path: PathBuf) -> (PathBuf, Option<SystemTime>) {
     let changed = fs::symlink_metadata(&path).and_then(|found| found.modified()).ok();
     (path, changed)
 }
 
-/// The users whose own Podman listens. The agent cannot see `/run/user`, but it can see all sockets.
+/// Returns the users whose rootless Podman is listening. The agent cannot read `/run/user`, but it
+/// can list all sockets.
 fn podman_users() -> Vec<u32> {
     let table = fs::read(SOCKETS).unwrap_or_default();
     let table = String::from_utf8_lossy(&table);

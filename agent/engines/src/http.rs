@@ -1,4 +1,4 @@
-//! HTTP/1.1 on the unix socket of an engine.
+//! An HTTP/1.1 client for an engine's Unix socket.
 
 use std::time::Duration;
 
@@ -21,22 +21,23 @@ use super::driver::Trouble;
 use super::finding::Site;
 use super::systemd;
 
-/// How long an answer may be, in bytes. 2,000 containers take about 3 MB.
+/// Maximum size of a response body, in bytes. 2,000 containers take about 3 MB.
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// From how many bytes on an answer is read on another thread, so that the mesh does not wait for it.
+/// Body size, in bytes, from which JSON is parsed on a blocking thread, so that it does not stall
+/// the mesh.
 const LARGE_BYTES: usize = 64 * 1024;
 
-/// How long systemd may take to say whether an engine runs.
+/// Timeout for asking systemd whether an engine is running.
 const SYSTEMD_MAX: Duration = Duration::from_secs(1);
 
-/// Requests to one engine, one after the other, on a connection that is kept.
+/// Sends sequential requests to one engine over a keep-alive connection.
 pub(super) struct Client {
     site: Site,
     kept: Option<Connection>,
 }
 
-/// A connection, which closes when it is dropped.
+/// An HTTP connection, closed on drop.
 pub(super) struct Connection {
     sender: SendRequest<Full<Bytes>>,
     _task: AbortOnDropHandle<()>,
@@ -47,7 +48,7 @@ impl Client {
         Self { site: site.clone(), kept: None }
     }
 
-    /// Sends a request, and reads the whole answer.
+    /// Sends a request and reads the whole response.
     pub(super) async fn ask(
         &mut self,
         method: Method,
@@ -77,7 +78,7 @@ impl Client {
         Ok(Response::from_parts(head, body.to_bytes()))
     }
 
-    /// Sends a request whose answer has no end, on a connection of its own.
+    /// Sends a request with a streaming response, on a separate connection.
     pub(super) async fn open(
         &self,
         request: Builder,
@@ -92,7 +93,7 @@ impl Client {
 
     async fn connect(&self) -> Result<Connection, Trouble> {
         let Site { place, source, .. } = &self.site;
-        // A call would have systemd start the engine again, even one that comes while the engine stops.
+        // Connecting would make systemd start the engine again, even while it is stopping.
         if let Some(units) = self.site.units()
             && timeout(SYSTEMD_MAX, systemd::waits_for_call(units)).await.unwrap_or(false)
         {
@@ -100,7 +101,7 @@ impl Client {
         }
         let stream =
             UnixStream::connect(place).await.map_err(|error| Trouble::at(place, &error))?;
-        // A user can make its socket a link to that of root, or of another user.
+        // A user can replace their socket with a symlink to root's or another user's.
         if source.user.is_some() && stream.peer_cred().ok().map(|peer| peer.uid()) != source.user {
             return Err(Trouble::failed(format!("another user listens on {}", place.display())));
         }
@@ -122,7 +123,7 @@ impl Connection {
     }
 }
 
-/// Reads an answer as JSON.
+/// Parses a response body as JSON.
 pub(super) async fn json<T: DeserializeOwned + Send + 'static>(body: Bytes) -> Result<T, Trouble> {
     let is_large = body.len() >= LARGE_BYTES;
     let read = move || serde_json::from_slice(&body);

@@ -1,4 +1,4 @@
-//! Incus, and LXD, which speaks the same REST API.
+//! Driver for Incus and LXD, which implement the same REST API.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,11 +26,12 @@ use super::finding::Site;
 use super::http::{self, Client};
 use super::processes;
 
-/// How long one instance may take to tell its process, and how long a list goes on asking. One silent VM must not hide
-/// the others.
+/// Timeout for one instance's state request, and the time budget for all such requests of one
+/// listing. One unresponsive VM must not hide the others.
 const STATE_MAX: Duration = Duration::from_secs(1);
 
-/// After how long a list asks a VM again, whose addresses come late, and an instance that has not answered.
+/// Delay before the state is fetched again for a VM, whose addresses appear late, or for an
+/// instance that did not respond.
 const STATE_AGAIN: Duration = Duration::from_secs(30);
 
 /// The opcodes of WebSocket frames (RFC 6455, section 5.2).
@@ -40,9 +41,10 @@ const PONG: u8 = 10;
 
 pub(super) struct Incus {
     client: Client,
-    /// The name of this host in a cluster of Incus, whose list has the instances of all its members.
+    /// This host's name in an Incus cluster, which lists the instances of all its members.
     location: Option<String>,
-    /// What each instance that runs has told, and when, by its id and its start.
+    /// The cached state of each running instance and when it was fetched, keyed by id and start
+    /// time.
     runs: BTreeMap<(String, Option<u64>), (Run, Instant)>,
     is_behind: bool,
     events: Option<(Arc<Notify>, AbortOnDropHandle<()>)>,
@@ -160,7 +162,8 @@ impl Driver for Incus {
         let (socket, news) = (hyper::upgrade::on(answer).await, Arc::new(Notify::new()));
         let told = news.clone();
         let reading = tokio::spawn(async move {
-            // An engine without events is listed anew after each break.
+            // If the engine has no event stream, the guests are listed again after each reconnect
+            // delay.
             if let Ok(socket) = socket {
                 let _ = read_events(TokioIo::new(socket), &told).await;
             }
@@ -195,7 +198,7 @@ impl Driver for Incus {
                 }
             };
             guest.pid = u32::try_from(run.pid).ok().filter(|pid| *pid != 0);
-            // The addresses of a container are read from its process, again and again.
+            // A container's addresses are instead polled from its process.
             if guest.kind == Kind::Vm || !guest.pid.is_some_and(processes::exists) {
                 let all = run
                     .network
@@ -300,7 +303,8 @@ fn guest(instance: Instance) -> Guest {
     }
 }
 
-/// Tells of each frame with data, and answers pings. What an event says does not matter: the list is read anew.
+/// Signals `news` for each data frame, and replies to pings. The content of an event is ignored,
+/// because the guests are listed again.
 async fn read_events(
     mut socket: impl AsyncRead + AsyncWrite + Unpin,
     news: &Notify,

@@ -1,8 +1,10 @@
-//! The programs that run guests on this host: how they are found, listed, followed, and asked to start and stop.
+//! Drivers for the engines that run guests on this host: discovery, listing, event watching and
+//! power actions.
 //!
-//! This crate knows no node and no Data Center. The agent runs it with its own rights first. Where an engine refuses
-//! that user, the hands run the same code as root, if root has listed the engine. Every call is bounded in time and
-//! size, and no engine is started or kept awake only to be looked at.
+//! This crate knows nothing about nodes or clusters. The agent first runs it with its own
+//! privileges. If an engine denies access, the privileged helper runs the same code as root,
+//! provided that root has allowlisted the engine. Every call has a time and size limit, and no
+//! engine is started or kept running just to be monitored.
 
 mod command;
 mod docker;
@@ -32,8 +34,8 @@ pub use finding::{Places, Site, find};
 pub use processes::{Neighbours, Usage, network_of, own_macs, running_by_groups, usage_of};
 pub use systemd::unit_exists;
 
-/// Reports the guests of an engine and how it answers, until nobody listens. It returns earlier only where this user may
-/// not ask the engine, with the reason.
+/// Sends reports of an engine's guests and health until the receiver is dropped. Returns early,
+/// with the error, only if this user is denied access to the engine.
 pub async fn watch(site: &Site, reports: &mpsc::Sender<Report>) -> Option<Trouble> {
     let watching = async {
         match site.source.engine {
@@ -55,12 +57,12 @@ pub async fn watch(site: &Site, reports: &mpsc::Sender<Report>) -> Option<Troubl
     }
 }
 
-/// Asks an engine to start or stop a guest. The caller bounds the time.
+/// Asks an engine to start or stop a guest. The caller must apply a timeout.
 ///
 /// # Errors
-/// The engine's own error; or it cannot be asked.
+/// If the engine returns an error or cannot be reached.
 pub async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
-    // The id and the name become a part of a URL or of a command line.
+    // The id and the name become part of a URL or a command line.
     let is_plain = |text: &String| {
         text.starts_with(|c: char| c.is_alphanumeric() || c == '_') && !text.contains(['/', '\0'])
     };

@@ -1,4 +1,5 @@
-//! libvirt. Any user may list on its read-only socket. No call here waits for a QEMU, so one that hangs hides no other.
+//! Driver for libvirt. Any user may list domains on its read-only socket. No call here waits for a
+//! QEMU process, so a hung VM does not hide the others.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,7 +16,7 @@ use super::finding::Site;
 use super::processes;
 use super::xdr::{Rpc, Writer};
 
-/// The procedures, by their numbers in libvirt's remote_protocol.x.
+/// Procedure numbers from libvirt's remote_protocol.x.
 const OPEN: u32 = 1;
 const CLOSE: u32 = 2;
 const GET_XML: u32 = 14;
@@ -32,21 +33,22 @@ const SHUTDOWN: u32 = 258;
 const LIST: u32 = 273;
 const REGISTER: u32 = 316;
 
-/// The flags of [`LIST`], and that of [`GET_XML`] for the definition as it is kept.
+/// Flags for [`LIST`], followed by the [`GET_XML`] flag that selects the persistent definition.
 const TRANSIENT: u32 = 1 << 3;
 const AUTOSTART: u32 = 1 << 10;
 const INACTIVE: u32 = 2;
 
-/// The way of authentication that asks polkit.
+/// The polkit authentication type.
 const POLKIT: u32 = 2;
 
-/// The folder in which the driver for QEMU notes the process of each domain.
+/// Directory in which the QEMU driver keeps each domain's pid file.
 const RUNNING: &str = "/run/libvirt/qemu";
 
 pub(super) struct Libvirt {
     socket: PathBuf,
     rpc: Option<Rpc>,
-    /// The MAC addresses and the first disk of each domain. A domain that starts or stops is another key.
+    /// The MAC addresses and first disk of each domain. The key changes when a domain starts or
+    /// stops.
     devices: BTreeMap<Domain, (Vec<String>, Option<String>)>,
 }
 
@@ -54,7 +56,7 @@ pub(super) struct Libvirt {
 struct Domain {
     name: String,
     uuid: Vec<u8>,
-    /// The number that it has while it runs.
+    /// The numeric id that the domain has while it runs.
     number: u32,
 }
 
@@ -87,7 +89,7 @@ impl Driver for Libvirt {
     }
 
     async fn follow(&mut self) -> Result<(), Trouble> {
-        // The events of the life cycle, of all domains.
+        // Subscribe to the lifecycle events of all domains.
         connected(&mut self.rpc)?
             .call(REGISTER, Writer::default().number(0).number(0))
             .await?
@@ -103,7 +105,7 @@ impl Driver for Libvirt {
         self.devices.retain(|domain, _| all.binary_search(domain).is_ok());
         let mut guests = Vec::new();
         for domain in all {
-            // A domain may have been undefined since the list.
+            // A domain may have been undefined since it was listed.
             let Ok(mut told) = rpc.call(GET_STATE, domain.written().number(0)).await? else {
                 continue;
             };
@@ -144,7 +146,7 @@ impl Driver for Libvirt {
 
     async fn disconnect(&mut self) {
         if let Some(mut rpc) = self.rpc.take() {
-            // libvirt logs an error about a client that just hangs up.
+            // libvirt logs an error if a client disconnects without closing.
             let _ = rpc.call(CLOSE, Writer::default()).await;
         }
     }
@@ -170,7 +172,7 @@ pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> 
     done.map(|_| taken)
 }
 
-/// Connects with the hypervisor that libvirt takes by default.
+/// Connects to libvirt's default hypervisor.
 async fn open(socket: &Path, only_reads: bool) -> Result<Rpc, Trouble> {
     let mut rpc = Rpc::at(socket).await?;
     let mut ways = rpc.call(AUTH_LIST, Writer::default()).await??;
@@ -181,7 +183,7 @@ async fn open(socket: &Path, only_reads: bool) -> Result<Rpc, Trouble> {
     Ok(rpc)
 }
 
-/// The domains that have these flags, in order.
+/// Lists the domains that match `flags`, sorted.
 async fn domains(rpc: &mut Rpc, flags: u32) -> Result<Vec<Domain>, Trouble> {
     let mut told = rpc.call(LIST, Writer::default().number(1).number(flags)).await??;
     let count = (told.number()? as usize).min(GUESTS_MAX + 1);
@@ -192,7 +194,8 @@ async fn domains(rpc: &mut Rpc, flags: u32) -> Result<Vec<Domain>, Trouble> {
     Ok(all)
 }
 
-/// The MAC addresses and the first disk. libvirt writes each element on a line of its own, in one form.
+/// Extracts the MAC addresses and the first disk from domain XML. libvirt writes each element on
+/// its own line, in a fixed format.
 fn devices(xml: &str) -> (Vec<String>, Option<String>) {
     let value = |line: &str, start: &str| {
         Some(line.trim().strip_prefix(start)?.split('\'').next()?.to_owned())
@@ -203,7 +206,7 @@ fn devices(xml: &str) -> (Vec<String>, Option<String>) {
     (xml.lines().filter_map(|line| value(line, "<mac address='")).collect(), disk)
 }
 
-/// The state for `virDomainState` and its reason, with the word of virsh.
+/// Maps a `virDomainState` and its reason to a state and virsh's label for it.
 fn state_of(state: u32, reason: u32) -> (State, &'static str) {
     match (state, reason) {
         (1, _) => (State::Running, "running"),

@@ -1,4 +1,5 @@
-//! LXC. It has no daemon: a container is a folder, and one that runs has a socket for commands and a control group.
+//! Driver for LXC. There is no daemon: a container is a directory, and a running one has a command
+//! socket and a cgroup.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,8 @@ use super::{command, processes};
 
 pub(super) struct Lxc {
     folder: PathBuf,
-    /// Proxmox VE keeps its containers here under their numbers, and tells them itself.
+    /// Whether Proxmox VE is installed. It keeps its containers here under their numeric ids, and
+    /// its own driver lists them.
     is_of_pve: bool,
 }
 
@@ -28,7 +30,7 @@ impl Look for Lxc {
     fn look(&mut self) -> Result<Vec<Guest>, Trouble> {
         fs::read_dir(&self.folder).map_err(|error| Trouble::at(&self.folder, &error))?;
         let mut folders = entries(&self.folder);
-        // The folder of a container is usually closed to other users.
+        // A container's directory is usually not readable by other users.
         folders.retain(|folder| {
             folder.is_dir() && !matches!(folder.join("config").try_exists(), Ok(false))
         });

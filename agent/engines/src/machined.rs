@@ -1,5 +1,5 @@
-//! systemd-machined, over D-Bus (org.freedesktop.machine1(5)). It ends when it is idle; its signals reach a subscriber of
-//! the bus all the same.
+//! Driver for systemd-machined, over D-Bus (org.freedesktop.machine1(5)). The daemon exits when
+//! idle, but a subscription to its signals on the bus stays valid.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -23,14 +23,15 @@ const MANAGER: (&str, &str) = (MACHINED, "/org/freedesktop/machine1");
 const SIGNALS: &str =
     "type='signal',sender='org.freedesktop.machine1',interface='org.freedesktop.machine1.Manager'";
 
-/// The folder of the images. No signal tells of a new one.
+/// Directory of the machine images. It is polled, because no signal announces a new image.
 const IMAGES: &str = "/var/lib/machines";
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// How often it is looked whether systemd has started a machine.
+/// Polling interval for the systemd job that starts a machine.
 const JOB_EVERY: Duration = Duration::from_millis(100);
 
-/// The signals at which systemd in a container reboots and powers off (systemd(1)): SIGINT and SIGRTMIN+4.
+/// Signals that make systemd in a container reboot and power off (systemd(1)): SIGINT and
+/// SIGRTMIN+4.
 const REBOOT: i32 = 2;
 const POWER_OFF: i32 = 38;
 const KILL: i32 = 9;
@@ -106,7 +107,7 @@ impl Driver for Machined {
     }
 }
 
-/// The machines that run, and the images that do not.
+/// Lists the running machines, and the images that are not running.
 async fn guests(bus: &Bus) -> Result<Vec<Guest>, Trouble> {
     let answer = bus.call(MANAGER, "org.freedesktop.machine1.Manager.ListMachines", &()).await?;
     let machines: Vec<(String, String, String, OwnedObjectPath)> =
@@ -117,13 +118,13 @@ async fn guests(bus: &Bus) -> Result<Vec<Guest>, Trouble> {
     let images: Vec<&str> =
         images.iter().map(|image| &*image.0).filter(|name| !name.starts_with('.')).collect();
     let mut guests = Vec::new();
-    // libvirt tells its own guests.
+    // The libvirt driver lists its own guests.
     let own = machines
         .iter()
         .filter(|(_, class, service, _)| class != "host" && service != "libvirt-qemu");
     for (name, class, _, object) in own.take(GUESTS_MAX) {
         let all = ("org.freedesktop.machine1.Machine",);
-        // A machine may have ended since the list.
+        // A machine may have exited since it was listed.
         let Ok(answer) = bus
             .call((MACHINED, object.as_str()), "org.freedesktop.DBus.Properties.GetAll", &all)
             .await
@@ -181,7 +182,7 @@ pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> 
         }
     };
     let guests = guests(&bus).await?;
-    // The leader of a VM is its hypervisor, which would die of the signal. And `.host` is no guest.
+    // A VM's leader process is its hypervisor, which the signal would kill. `.host` is not a guest.
     match guests.iter().find(|guest| guest.name == order.name).map(|guest| guest.kind) {
         None => return Err(Trouble::failed(format!("there is no machine {}", order.name))),
         Some(Kind::Vm) if signal != KILL => {
@@ -198,7 +199,7 @@ pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> 
     Ok(Taken::Begun)
 }
 
-/// As `machinectl start`.
+/// Starts a machine like `machinectl start`.
 async fn start(bus: &Bus, name: &str) -> Result<Taken, Trouble> {
     let unit = format!("systemd-nspawn@{name}.service");
     let manager = (SYSTEMD, "/org/freedesktop/systemd1");

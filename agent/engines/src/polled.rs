@@ -1,4 +1,4 @@
-//! Engines without events, whose guests are read from files every second.
+//! A polling driver for engines without events. It reads their guests from files every second.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,12 +11,12 @@ use super::driver::{Driver, Trouble};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Reads the guests of an engine. It may block.
+/// Reads an engine's guests. May block.
 pub(super) trait Look: Send + 'static {
     fn look(&mut self) -> Result<Vec<Guest>, Trouble>;
 }
 
-/// The driver of such an engine. A file that hangs holds one thread, and no more.
+/// Adapts a [`Look`] to a driver. A hung file read occupies at most one thread.
 pub(super) struct Polled<L>(Arc<Mutex<L>>);
 
 impl<L> Polled<L> {

@@ -1,5 +1,6 @@
-//! What any user can read of a guest in `/proc` and in its control group (proc(5), cgroups(7)). So one reader tells the
-//! load of the guests of all engines, and no engine is asked for it. All functions may block.
+//! Reads guest information that is world-readable in `/proc` and in cgroups (proc(5), cgroups(7)).
+//! This gives the resource usage for all engines without querying any of them. All functions may
+//! block.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,27 +16,28 @@ use super::finding::entries;
 /// The unit of the times in `/proc`: a hundredth of a second (USER_HZ).
 const TICK: Duration = Duration::from_millis(10);
 
-/// What the name of the control group of a container begins with.
+/// Name prefixes of container cgroups.
 const GROUPS: [&str; 5] = ["docker-", "libpod-", "lxc.payload", "machine-", "systemd-nspawn@"];
 
-/// How deep the control groups in a container are read, and how many of its processes.
+/// Maximum depth to which a container's nested cgroups are read.
 const DEPTH_MAX: usize = 3;
 const PROCESSES_MAX: usize = 256;
 
-/// What the names of the interfaces begin with that a host has for its guests.
+/// Name prefixes of the network interfaces that a host creates for guests.
 const FOR_GUESTS: [&str; 12] =
     ["veth", "vnet", "tap", "ve-", "vb-", "docker", "br-", "virbr", "podman", "cni", "fw", "cali"];
 
-/// What a guest has used of its host.
+/// A guest's resource usage on the host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Its processor time since its start.
+    /// CPU time since the guest started.
     pub cpu: Option<Duration>,
-    /// Its memory now, in KiB.
+    /// Current memory usage, in KiB.
     pub memory_kib: Option<u64>,
 }
 
-/// The usage of a VM by its process, and that of a container by the control group of its first process.
+/// Returns the usage of a VM from its process, or of a container from the cgroup of its init
+/// process.
 pub fn usage_of(pid: u32, kind: Kind) -> Usage {
     let Some(group) =
         group(pid).filter(|_| kind == Kind::Container).and_then(|path| own_group(&path))
@@ -47,7 +49,7 @@ pub fn usage_of(pid: u32, kind: Kind) -> Usage {
         };
     };
     let read = |file: &str| fs::read_to_string(group.join(file)).ok();
-    // As `docker stats` counts: without the files that the kernel could drop at once.
+    // Exclude reclaimable page cache, as `docker stats` does.
     let counted =
         read("memory.current").and_then(|text| text.trim().parse::<u64>().ok()).map(|bytes| {
             let cached = read("memory.stat").and_then(|text| number(&text, "inactive_file "));
@@ -62,7 +64,8 @@ pub fn usage_of(pid: u32, kind: Kind) -> Usage {
     }
 }
 
-/// The addresses in the network namespace of a process. A container that shares the host's network has none of its own.
+/// Returns the addresses in a process's network namespace. A container that shares the host's
+/// network has none of its own.
 pub fn network_of(pid: u32) -> Network {
     let read = |process: &str| {
         let file = |name: &str| {
@@ -89,7 +92,7 @@ pub fn network_of(pid: u32) -> Network {
     network
 }
 
-/// The IPv4 addresses that the host has talked with, by their MAC addresses. They tell the addresses of VMs.
+/// The host's ARP table: IPv4 addresses by MAC address. Used to find the addresses of VMs.
 #[derive(Debug, Default)]
 pub struct Neighbours(BTreeMap<String, Vec<IpAddr>>);
 
@@ -107,13 +110,13 @@ impl Neighbours {
         all
     }
 
-    /// The addresses behind these MAC addresses.
+    /// Returns the IP addresses of these MAC addresses.
     pub fn behind(&self, macs: &[String]) -> Vec<IpAddr> {
         macs.iter().filter_map(|mac| self.0.get(mac)).flatten().copied().collect()
     }
 }
 
-/// The MAC addresses of the host, without those that come and go with its guests.
+/// Returns the host's MAC addresses, excluding interfaces created for guests.
 pub fn own_macs() -> Vec<String> {
     let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let own = all.filter(|it| !FOR_GUESTS.iter().any(|start| it.interface_name.starts_with(start)));
@@ -124,7 +127,8 @@ pub fn own_macs() -> Vec<String> {
     macs
 }
 
-/// How many containers of an engine run, by their control groups; `None` where these do not tell.
+/// Counts an engine's running containers by their cgroups. Returns `None` if that is not possible
+/// for this engine.
 pub fn running_by_groups(source: Source) -> Option<u32> {
     let count = |folder: &str, start: &str, end: &str| {
         let is_id = |id: &str| id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -156,34 +160,35 @@ pub(super) fn parent(pid: u32) -> Option<u32> {
     stat(pid, 4)?.try_into().ok()
 }
 
-/// When a process started, in milliseconds since 1970.
+/// Returns the start time of a process, in Unix milliseconds.
 pub(super) fn started_ms(pid: u32) -> Option<u64> {
-    // The kernel computes the time of the boot anew when the clock is set, and each start would move with it.
+    // Cached, because the kernel recomputes the boot time when the clock is set, which would shift
+    // every start time.
     static BOOT_S: OnceLock<Option<u64>> = OnceLock::new();
     let boot_s =
         (*BOOT_S.get_or_init(|| number(&fs::read_to_string("/proc/stat").ok()?, "btime ")))?;
     Some(boot_s * 1000 + stat(pid, 22)? * TICK.as_millis() as u64)
 }
 
-/// Whether a signal has stopped a process.
+/// Returns whether a process is stopped by a signal.
 pub(super) fn is_stopped(pid: u32) -> bool {
     status(pid).contains("\nState:\tT")
 }
 
-/// Whether a process has a namespace of process ids below that of the host.
+/// Returns whether a process is in a nested PID namespace.
 pub(super) fn is_in_container(pid: u32) -> bool {
     status(pid)
         .lines()
         .any(|line| line.starts_with("NSpid:") && line.split_whitespace().count() > 2)
 }
 
-/// The path of a process in the unified hierarchy of control groups.
+/// Returns the path of a process in the unified cgroup hierarchy.
 pub(super) fn group(pid: u32) -> Option<String> {
     let all = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
     all.lines().find_map(|line| line.strip_prefix("0::")).map(str::to_owned)
 }
 
-/// The folder of the control group with this path.
+/// Returns the directory of the cgroup with this path.
 pub(super) fn group_folder(path: &str) -> PathBuf {
     static ROOT: OnceLock<&str> = OnceLock::new();
     let hybrid = "/sys/fs/cgroup/unified";
@@ -196,7 +201,8 @@ pub(super) fn is_frozen(group: &Path) -> bool {
     fs::read_to_string(group.join("cgroup.events")).is_ok_and(|events| events.contains("frozen 1"))
 }
 
-/// The first process of the container in this control group. systemd moves itself into `init.scope`.
+/// Returns the init process of the container in this cgroup. systemd moves itself into
+/// `init.scope`.
 pub(super) fn first_in(group: &Path) -> Option<u32> {
     let oldest = |folder: &str| {
         let all = all_in(&group.join(folder), 0).into_iter().take(16);
@@ -205,7 +211,7 @@ pub(super) fn first_in(group: &Path) -> Option<u32> {
     ["init.scope", "ns/init.scope", "", "ns"].into_iter().find_map(oldest)
 }
 
-/// The control group of a whole container, of the path of one of its processes.
+/// Returns a container's top-level cgroup, given the cgroup path of one of its processes.
 fn own_group(path: &str) -> Option<PathBuf> {
     let parts: Vec<&str> = path.split('/').collect();
     let is_its = |pair: &[&str]| {
@@ -227,7 +233,8 @@ fn all_in(group: &Path, depth: usize) -> Vec<u32> {
         .collect()
 }
 
-/// A field of `/proc/PID/stat`, by its number in proc_pid_stat(5). The name of the process may have spaces.
+/// Reads a field of `/proc/PID/stat` by its number in proc_pid_stat(5). The process name may
+/// contain spaces.
 fn stat(pid: u32, field: usize) -> Option<u64> {
     let line = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     line.rsplit_once(") ")?.1.split(' ').nth(field - 3)?.parse().ok()
@@ -241,12 +248,12 @@ fn resident_kib(pid: u32) -> Option<u64> {
     number(&status(pid), "VmRSS:")
 }
 
-/// The number in the line that begins so.
+/// Parses the number on the line that begins with `start`.
 fn number(text: &str, start: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(start))?.split_whitespace().next()?.parse().ok()
 }
 
-/// The MAC address of which a link-local address was made (RFC 4291, appendix A).
+/// Returns the MAC address from which a link-local address was derived (RFC 4291, appendix A).
 fn mac_in(address: Ipv6Addr) -> Option<String> {
     let [.., a, b, c, 0xff, 0xfe, d, e, f] = address.octets() else { return None };
     Some([a ^ 2, b, c, d, e, f].map(|byte| format!("{byte:02x}")).join(":"))

@@ -1,5 +1,5 @@
-//! Proxmox VE, by the files of its cluster file system. They tell the guests of its whole cluster, of which only those
-//! of this host are listed.
+//! Driver for Proxmox VE, which reads its cluster file system. The files describe the guests of the
+//! whole Proxmox VE cluster; only those on this host are listed.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,7 +19,7 @@ use super::{command, processes};
 
 pub(super) struct Pve {
     folder: PathBuf,
-    /// The configuration of each guest, as of the version that the list gave it.
+    /// The cached configuration of each guest, with its version from `.vmlist`.
     configs: BTreeMap<String, (u64, String)>,
 }
 
@@ -49,7 +49,7 @@ impl Pve {
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// The guests of this host, by their ids.
+    /// Returns the guests on this host, by id.
     fn own(&self) -> Result<BTreeMap<String, Entry>, Trouble> {
         let List { mut ids } = serde_json::from_str(&self.read(".vmlist")?)
             .map_err(|error| Trouble::failed(format!(".vmlist makes no sense: {error}")))?;
@@ -92,16 +92,17 @@ impl Look for Pve {
     }
 }
 
-/// The id and the state in a line of `.rrd`, such as `pve2.3-vm/100:UPTIME:NAME:STATUS:…`.
+/// Parses the id and the status from a line of `.rrd`, such as
+/// `pve2.3-vm/100:UPTIME:NAME:STATUS:…`.
 fn status(line: &str) -> Option<(&str, &str)> {
     let mut fields =
         line.split_once('/').filter(|(series, _)| series.contains("-vm"))?.1.split(':');
     Some((fields.next()?, fields.nth(2)?))
 }
 
-/// `None` for a template.
+/// Builds a guest from its configuration. Returns `None` for a template.
 fn guest(id: &str, kind: Kind, word: &str, config: &str, is_ha: bool) -> Option<Guest> {
-    // Snapshots follow in sections of their own.
+    // Stop at the first snapshot section.
     let pairs = || {
         config
             .lines()
@@ -174,6 +175,6 @@ pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> 
     };
     command::run(None, &[&[if entry.r#type == "lxc" { "pct" } else { "qm" }], words].concat())
         .await?;
-    // `.rrd` is ten seconds late, and for a guest of the HA manager the command only notes a wish.
+    // `.rrd` lags by ten seconds, and for an HA-managed guest the command only records a request.
     Ok(if order.action == Action::Restart { Taken::Done } else { Taken::Begun })
 }

@@ -1,4 +1,5 @@
-//! QEMU that no engine has started, by the command lines of the processes. It is only shown.
+//! Driver for QEMU processes that no engine started, found by their command lines. These guests are
+//! listed but cannot be controlled.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +11,7 @@ use super::driver::Trouble;
 use super::polled::Look;
 use super::processes;
 
-/// What stands in the command line of a QEMU that an engine has started.
+/// Command-line substrings that mark a QEMU as managed by an engine.
 const CLAIMED: [&str; 5] = [
     "/var/lib/libvirt/qemu/",
     "/run/qemu-server/",
@@ -19,13 +20,14 @@ const CLAIMED: [&str; 5] = [
     "/snap/lxd/common/",
 ];
 
-/// A process is read in so many looks after its start, and then once in so many: it may become a QEMU by `exec`.
+/// Number of scans in which a new process is inspected. After that it is inspected once every
+/// [`LOOKS_BETWEEN`] scans, because it may become a QEMU through `exec`.
 const LOOKS_AT_FIRST: u32 = 3;
 const LOOKS_BETWEEN: u32 = 60;
 
 #[derive(Default)]
 pub(super) struct Qemu {
-    /// For each process: in how many looks it was there, and the guest that it is.
+    /// By pid: the number of scans that have seen the process, and its guest if it is a QEMU.
     processes: BTreeMap<u32, (u32, Option<Guest>)>,
 }
 
@@ -53,12 +55,13 @@ impl Look for Qemu {
 }
 
 fn read(pid: u32) -> Option<Guest> {
-    // The command line of a process that waits for a disk may hang, its name never does.
+    // Check the name first: reading the command line can hang if the process is blocked on disk
+    // I/O.
     let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
     if !name.starts_with("qemu-system") && !["qemu-kvm", "kvm"].contains(&name.trim()) {
         return None;
     }
-    // The QEMU in a container is a guest of that container.
+    // A QEMU inside a container is that container's guest, not the host's.
     if processes::is_in_container(pid) {
         return None;
     }
@@ -76,7 +79,7 @@ fn guest(pid: u32, line: &str) -> Option<Guest> {
     let words: Vec<&str> = line.split('\0').collect();
     let value = |option: &str| words.windows(2).find(|pair| pair[0] == option).map(|pair| pair[1]);
     let options = || words.iter().flat_map(|word| word.split(','));
-    // libvirt starts a QEMU without a machine to ask what it can do.
+    // libvirt starts a QEMU without a machine to probe its capabilities.
     let is_probe = value("-machine").is_some_and(|machine| machine.starts_with("none"));
     if line.is_empty() || is_probe || CLAIMED.iter().any(|sign| line.contains(sign)) {
         return None;

@@ -1,4 +1,4 @@
-//! systemd: the units that run engines and containers, and the bus on which it answers.
+//! systemd integration: the units that run engines and containers, and a D-Bus client.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use super::{command, processes};
 
 pub(super) const SYSTEMD: &str = "org.freedesktop.systemd1";
 
-/// The folders in which the units of the system lie (systemd.unit(5)).
+/// Search path for system units (systemd.unit(5)).
 const UNIT_FOLDERS: [&str; 7] = [
     "/etc/systemd/system",
     "/run/systemd/system",
@@ -26,7 +26,7 @@ const UNIT_FOLDERS: [&str; 7] = [
     "/lib/systemd/system",
 ];
 
-/// A connection with a bus of D-Bus.
+/// A D-Bus connection.
 pub(super) struct Bus(pub(super) Connection);
 
 impl Bus {
@@ -36,7 +36,7 @@ impl Bus {
         Builder::unix_stream(stream).build().await.map(Self).map_err(trouble)
     }
 
-    /// Calls `INTERFACE.METHOD` of an object of a service.
+    /// Calls `INTERFACE.METHOD` on an object of a service.
     pub(super) async fn call(
         &self,
         (service, object): (&str, &str),
@@ -50,7 +50,7 @@ impl Bus {
             .map_err(trouble)
     }
 
-    /// Whether a unit is `active`, `failed`, and so on.
+    /// Returns a unit's `ActiveState`, such as `active` or `failed`.
     pub(super) async fn state_of(&self, unit: &str) -> Result<String, Trouble> {
         let escaped = |byte: u8| match byte.is_ascii_alphanumeric() {
             true => char::from(byte).to_string(),
@@ -67,9 +67,9 @@ impl Bus {
     }
 }
 
-/// An error of the bus, or of a service on it.
+/// Converts an error from D-Bus or from a service on it.
 pub(super) fn trouble(error: zbus::Error) -> Trouble {
-    // zbus has several variants for the error of a service, and prints each as `NAME: WORDS`.
+    // zbus has several variants for a service's error, and prints each as `NAME: MESSAGE`.
     let text = error.to_string();
     let named = text.split_once(": ").filter(|(name, _)| name.starts_with("org.freedesktop."));
     let Some((name, words)) = named else { return Trouble::failed(text) };
@@ -81,7 +81,8 @@ pub(super) fn trouble(error: zbus::Error) -> Trouble {
     Trouble::new(health, words)
 }
 
-/// Whether systemd listens on `NAME.socket` while `NAME.service` does not run.
+/// Returns whether `NAME.socket` is active while `NAME.service` is not, so that a connection would
+/// start the service.
 pub(super) async fn waits_for_call(name: &str) -> bool {
     let Ok(bus) = Bus::at(Path::new(BUS)).await else { return false };
     let runs = async |kind: &str| {
@@ -91,7 +92,7 @@ pub(super) async fn waits_for_call(name: &str) -> bool {
     runs("service").await == Ok(false) && runs("socket").await == Ok(true)
 }
 
-/// Whether a unit of the system has a file. It may block.
+/// Returns whether a system unit has a unit file. May block.
 pub fn unit_exists(unit: &str) -> bool {
     let template = unit.split_once('@').map(|(name, _)| format!("{name}@.service"));
     let is_in = |folder: &&str| {
@@ -101,8 +102,9 @@ pub fn unit_exists(unit: &str) -> bool {
     UNIT_FOLDERS.iter().any(is_in)
 }
 
-/// Whether a unit really runs the container with this name and id. Any image can bring a label that names a unit, and
-/// whoever may stop that container must not stop sshd by it. `pid` is `None` where the container does not run now.
+/// Returns whether `unit` really runs the container with this name and id. Any image can carry a
+/// label that names a unit, and permission to stop that container must not allow stopping, say,
+/// sshd. `pid` is `None` if the container is not running.
 pub(super) async fn runs(
     source: Source,
     unit: &str,
@@ -114,15 +116,16 @@ pub(super) async fn runs(
         return Ok(false);
     }
     let start = property(source.user, unit, "ExecStart").await?;
-    // The parent of a container's first process is the monitor that the unit has started. Podman's own service starts
-    // such monitors, too, but it does not have the variable.
+    // The parent of a container's init process is the monitor that the unit started. Podman's own
+    // service also starts monitors, but does not set this variable.
     let group = pid.and_then(processes::parent).and_then(processes::group);
     let holds_it = group.is_some_and(|group| group.split('/').any(|part| part == unit))
         && property(source.user, unit, "Environment").await?.contains("PODMAN_SYSTEMD_UNIT=");
     Ok(holds_it || named_by(&start, source.engine).is_some_and(|name| container.contains(&name)))
 }
 
-/// The container that a command runs or starts with this engine, as `systemctl show` tells the command.
+/// Returns the container that an `ExecStart` value from `systemctl show` runs or starts with this
+/// engine.
 fn named_by(start: &str, engine: Engine) -> Option<&str> {
     let words: Vec<&str> =
         start.split_once("argv[]=")?.1.split(" ; ").next()?.split([' ', '=']).collect();
@@ -133,12 +136,12 @@ fn named_by(start: &str, engine: Engine) -> Option<&str> {
     }
 }
 
-/// Starts, stops or restarts a unit, and waits until systemd has done it.
+/// Starts, stops or restarts a unit and waits for the job to finish.
 pub(super) async fn act(user: Option<u32>, unit: &str, action: Action) -> Result<Taken, Trouble> {
     let mut taken = Taken::Done;
     if action != Action::Start {
         systemctl(user, &["stop", "--", unit]).await?;
-        // The monitor ends with the exit code of its container, which is this one after SIGKILL.
+        // The monitor exits with its container's exit code, which is 137 after SIGKILL.
         if property(user, unit, "ExecMainStatus").await.is_ok_and(|status| status.trim() == "137") {
             taken = Taken::Killed;
         }

@@ -1,4 +1,5 @@
-//! The loop that keeps the list of one engine true: list, follow its events, list again after any break.
+//! The list-and-watch loop for one engine: list its guests, follow its events, and list again after
+//! any interruption.
 
 use std::time::Duration;
 
@@ -11,51 +12,52 @@ use tokio::time::{Instant, sleep, timeout};
 use super::driver::{Driver, Trouble};
 use super::finding::Site;
 
-/// How long a call may take. A list that takes longer is slow.
+/// Timeout for one call. A listing that takes longer is reported as slow.
 const CALL_MAX: Duration = Duration::from_secs(5);
 
-/// How long a list may take.
+/// Timeout for a listing.
 const LIST_MAX: Duration = Duration::from_secs(30);
 
-/// How often an engine is asked whether it still answers, and how often something is reported at least.
+/// Interval between pings to the engine, and the maximum interval between reports.
 const PING_EVERY: Duration = Duration::from_secs(5);
 
-/// How often signs are looked at; and how often the list is read while a guest starts or stops, since not every engine
-/// has an event for the end of that.
+/// Polling interval for modification times. Also the listing interval while a guest starts or
+/// stops, because not every engine sends an event when that finishes.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// How often the list is read without an event while guests run, in case that one was lost.
+/// Interval between listings while guests run and no event arrives, in case one was lost.
 const LIST_EVERY: Duration = Duration::from_secs(300);
 
-/// How long events are gathered for one list.
+/// Time for which events are coalesced into one listing.
 const SETTLE: Duration = Duration::from_millis(100);
 
-/// How long an engine in trouble is left alone, unless it shows that it has started anew.
+/// Backoff after an engine error. It ends early if the engine restarts.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(15));
 
-/// How long it is waited after the events have ended. An engine that always ends them is listed so often.
+/// Backoff after the event stream ends. It is also the polling interval for an engine that always
+/// closes the stream.
 const REOPEN: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
-/// Why an engine is not attended to any more.
+/// The reason why a session with an engine ended.
 enum Parting {
-    /// It may end, and its signs will show a change.
+    /// The engine may exit now; modification times will reveal the next change.
     Idle,
-    /// Its events have ended, or are not needed any more.
+    /// The event stream ended, or is no longer needed.
     Broken,
 }
 
-/// The watch over one engine.
+/// The state of the loop for one engine.
 pub(super) struct Watch<'w> {
     site: &'w Site,
     reports: &'w mpsc::Sender<Report>,
     last: Option<Report>,
     told: Instant,
-    /// How many attempts in a row have failed, or have ended at once.
+    /// Number of consecutive attempts that failed or ended immediately.
     failures: u32,
 }
 
 impl<'w> Watch<'w> {
-    /// Runs until the engine refuses this user.
+    /// Runs until the engine denies access to this user.
     pub(super) async fn run(
         site: &'w Site,
         mut driver: impl Driver,
@@ -92,8 +94,8 @@ impl<'w> Watch<'w> {
         }
     }
 
-    /// Lists and follows. `sleeps` is set for an engine that ends when it is idle, and says whether it may do so while
-    /// guests run.
+    /// Lists the guests and follows events. `sleeps` is `Some` for an engine that exits when idle,
+    /// and says whether it may do so while guests run.
     async fn attend(
         &mut self,
         driver: &mut impl Driver,
@@ -106,7 +108,7 @@ impl<'w> Watch<'w> {
         }
         loop {
             let guests = match self.list(driver).await {
-                // An engine that stops breaks its calls. The next attempt finds out how it stands.
+                // A stopping engine aborts its calls. The next attempt determines its state.
                 Err(trouble) if trouble.health == Health::Absent && self.is_well() => {
                     return Ok(Parting::Broken);
                 }
@@ -116,7 +118,7 @@ impl<'w> Watch<'w> {
             let is_turning =
                 guests.iter().any(|it| matches!(it.state, State::Starting | State::Stopping));
             if sleeps.is_some_and(|always| always || !is_active) {
-                // After a time of events the signs are old, and must be read anew.
+                // After following events, the modification times are stale and must be read again.
                 return Ok(if follows { Parting::Broken } else { Parting::Idle });
             }
             if !follows {
@@ -156,7 +158,7 @@ impl<'w> Watch<'w> {
         Ok(guests)
     }
 
-    /// Returns when signs differ from these.
+    /// Waits until `read` returns something other than `before`.
     async fn until_other<T: Default + PartialEq + Send + 'static>(
         &mut self,
         read: fn(&Site) -> T,
@@ -191,7 +193,7 @@ impl<'w> Watch<'w> {
         self.last = Some(report);
     }
 
-    /// Says now and then that the last report still holds.
+    /// Reports periodically that the last report is still valid.
     async fn hold(&mut self) {
         if self.told.elapsed() >= PING_EVERY {
             self.send(Report::Unchanged).await;
@@ -200,7 +202,7 @@ impl<'w> Watch<'w> {
 
     async fn send(&mut self, report: Report) {
         self.told = Instant::now();
-        // Where nobody listens any more, the whole watch is dropped.
+        // If the receiver is gone, the caller drops this whole future.
         let _ = self.reports.send(report).await;
     }
 }

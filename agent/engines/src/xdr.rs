@@ -1,6 +1,7 @@
-//! The remote procedure calls of libvirt: packets of XDR (RFC 4506) on a unix socket.
+//! libvirt's RPC protocol: XDR (RFC 4506) packets over a Unix socket.
 //!
-//! A packet is a length, then program, version, procedure, type, serial and status, then the arguments or the result.
+//! A packet consists of a length, then program, version, procedure, type, serial and status, then
+//! the arguments or the result.
 
 use std::path::Path;
 
@@ -14,17 +15,17 @@ use super::driver::Trouble;
 const PROGRAM: u32 = 0x2000_8086;
 const HEADER_BYTES: usize = 28;
 
-/// How long a packet may be, in bytes.
+/// Maximum size of a packet, in bytes.
 const PACKET_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// The types of packets that libvirt sends.
+/// Packet types that libvirt sends.
 const REPLY: u32 = 1;
 const MESSAGE: u32 = 2;
 
-/// The numbers of libvirt's errors that say that this user may not (virterror.h).
+/// libvirt error codes that mean permission denied (virterror.h).
 const DENIED: [u32; 5] = [29, 45, 79, 88, 94];
 
-/// The arguments of a call.
+/// An encoder for the arguments of a call.
 #[derive(Default)]
 pub(super) struct Writer(Vec<u8>);
 
@@ -45,7 +46,7 @@ impl Writer {
     }
 }
 
-/// The result of a call.
+/// A decoder for the result of a call.
 pub(super) struct Reader(Bytes);
 
 impl Reader {
@@ -65,12 +66,12 @@ impl Reader {
     }
 }
 
-/// A connection with libvirt.
+/// An RPC connection to libvirt.
 pub(super) struct Rpc {
     stream: UnixStream,
     buffer: BytesMut,
     serial: u32,
-    /// Whether an event came while a reply was waited for.
+    /// Whether an event arrived while waiting for a reply.
     pub(super) has_event: bool,
 }
 
@@ -84,7 +85,7 @@ impl Rpc {
     /// Calls a procedure.
     ///
     /// # Errors
-    /// The outer error is of the connection, the inner one is libvirt's own.
+    /// The outer error is a connection failure; the inner one is an error returned by libvirt.
     pub(super) async fn call(
         &mut self,
         procedure: u32,
@@ -111,12 +112,12 @@ impl Rpc {
         }
     }
 
-    /// Returns after an event; `false` where the connection has ended. May be dropped at any time.
+    /// Waits for an event. Returns `false` if the connection has ended. Cancel-safe.
     pub(super) async fn event(&mut self) -> bool {
         self.has_event || self.packet().await.is_ok()
     }
 
-    /// The type, the serial, the status and the body of the next packet.
+    /// Reads the next packet and returns its type, serial, status and body.
     async fn packet(&mut self) -> Result<(u32, u32, u32, Reader), Trouble> {
         loop {
             if let Some(length) =

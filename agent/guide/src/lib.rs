@@ -1,17 +1,17 @@
-//! The guide, which travels with the program: its topics, in Markdown.
+//! The user guide, embedded in the binary as Markdown topics.
 
 /// A topic of the guide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Topic {
-    /// Its name in commands and paths.
+    /// The name used in commands and URLs.
     pub name: &'static str,
-    /// Its text.
+    /// The Markdown text.
     pub text: &'static str,
 }
 
 macro_rules! topics {
     ($($name:literal),* $(,)?) => {
-        /// All topics, in the order in which one reads them.
+        /// All topics, in reading order.
         pub const TOPICS: &[Topic] =
             &[$(Topic { name: $name, text: include_str!(concat!("../", $name, ".md")) }),*];
     };
@@ -51,18 +51,18 @@ const ALIASES: [(&str, &str); 5] = [
 ];
 
 impl Topic {
-    /// The topic with this name.
+    /// Looks up a topic by name.
     pub fn named(name: &str) -> Option<Self> {
         let name = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, now)| now);
         TOPICS.iter().copied().find(|topic| topic.name == name)
     }
 
-    /// Its title.
+    /// Returns the title, from the first heading.
     pub fn title(self) -> &'static str {
         self.text.lines().next().unwrap_or_default().trim_start_matches("# ")
     }
 
-    /// What the reader gets from it: the first sentence.
+    /// Returns a one-line summary: the first sentence of the text.
     pub fn about(self) -> &'static str {
         self.text.lines().skip(1).find(|line| !line.trim().is_empty()).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! What root lets the agent have done on this host.
+//! The allowlist: the operations that root permits the agent to request on this host.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,13 +19,13 @@ use super::mounting::Mounts;
 use super::running::Command;
 use super::webroot::Webroots;
 
-/// Where it stands, unless `peerage hands` is told otherwise.
+/// Default path of the allowlist.
 pub const FILE: &str = "/etc/peerage/hands.toml";
 
-/// How long the file may let a command take, in seconds.
+/// Maximum command timeout that the allowlist may set, in seconds.
 pub(super) const TIMEOUT_SECONDS_MAX: u64 = 3600;
 
-/// What the file says.
+/// The parsed allowlist file.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Allowed {
@@ -33,12 +33,12 @@ pub(super) struct Allowed {
     folders: Vec<Folder>,
     #[serde(default, rename = "command")]
     commands: BTreeMap<String, Command>,
-    /// The sections of the settings that the host follows by itself.
+    /// The settings sections that are applied to this host automatically.
     #[serde(default, rename = "follow")]
     sections: BTreeMap<String, Follow>,
-    /// Where storages may lie; `None` where the host sets up none.
+    /// Where storages may be located. `None` if this host sets up no storages.
     pub(super) storage: Option<Mounts>,
-    /// Where the agent may listen for http-01; `None` where it may not.
+    /// Where the agent may listen for http-01. `None` if it may not.
     #[serde(rename = "http-01")]
     port: Option<Port>,
     #[serde(default)]
@@ -47,26 +47,26 @@ pub(super) struct Allowed {
     hooks: BTreeMap<String, Hook>,
     #[serde(default, rename = "guests")]
     engines: Engines,
-    /// The file itself, for messages.
+    /// The path of the allowlist, for messages.
     #[serde(skip)]
     source: PathBuf,
 }
 
-/// A folder in which files may be written, and in the folders below it.
+/// A directory in which files may be written, including its subdirectories.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Folder {
     pub(super) path: PathBuf,
-    /// Whether files with secrets of the settings may be written there.
+    /// Whether files that contain secrets from the settings may be written there.
     #[serde(default)]
     secrets: bool,
 }
 
 impl Allowed {
-    /// Reads the file. Where there is none, nothing is allowed.
+    /// Reads and validates the allowlist. If the file does not exist, nothing is allowed.
     ///
     /// # Errors
-    /// What is wrong with it, in words.
+    /// A message that describes what is wrong with the file.
     pub(super) fn read(path: &Path) -> Result<Self, String> {
         let wrong = |why: &dyn std::fmt::Display| format!("{} {why}", path.display());
         let mut file = match File::open(path) {
@@ -132,15 +132,15 @@ impl Allowed {
         Ok(Self { source: path.to_owned(), ..said })
     }
 
-    /// How the host follows a section; `None` where it does not.
+    /// Returns how a section is applied to this host, or `None` if it is not enabled.
     pub(super) fn section(&self, name: &str) -> Option<&Follow> {
         self.sections.get(name)
     }
 
-    /// A listed command.
+    /// Looks up an allowlisted command.
     ///
     /// # Errors
-    /// None is listed under this name; the words say how to list it.
+    /// If there is none with this name. The message says how to add it.
     pub(super) fn command(&self, name: &str) -> Result<&Command, String> {
         self.commands.get(name).ok_or_else(|| {
             format!(
@@ -150,7 +150,7 @@ impl Allowed {
         })
     }
 
-    /// The port of http-01, or words that say how to allow it.
+    /// Returns the http-01 port, or a message that says how to allow it.
     pub(super) fn port(&self) -> Result<&Port, String> {
         self.port.as_ref().ok_or_else(|| {
             format!(
@@ -160,7 +160,7 @@ impl Allowed {
         })
     }
 
-    /// A listed engine, or words that say how to list it. It may block.
+    /// Returns an allowlisted engine, or a message that says how to allow it. May block.
     pub(super) fn engine(
         &self,
         wish: Wish,
@@ -170,7 +170,7 @@ impl Allowed {
         self.engines.site(wish, source, place, &self.source)
     }
 
-    /// A listed webroot, or words that say how to list it.
+    /// Returns an allowlisted webroot, or a message that says how to allow it.
     pub(super) fn webroot(&self, root: &Path) -> Result<&PathBuf, String> {
         self.webroot.folders.iter().find(|listed| *listed == root).ok_or_else(|| {
             format!(
@@ -181,7 +181,7 @@ impl Allowed {
         })
     }
 
-    /// A listed DNS hook, or words that say how to list it.
+    /// Returns an allowlisted DNS hook, or a message that says how to allow it.
     pub(super) fn hook(&self, name: &str) -> Result<&Hook, String> {
         self.hooks.get(name).ok_or_else(|| {
             format!(
@@ -191,10 +191,10 @@ impl Allowed {
         })
     }
 
-    /// The listed folder in which a file lies, the innermost one.
+    /// Returns the innermost allowlisted directory that contains `file`.
     ///
     /// # Errors
-    /// It lies in none, or secrets may not lie there; the words say how to allow it.
+    /// If there is none, or it does not allow secrets. The message says how to allow it.
     pub(super) fn folder(&self, file: &Path, has_secrets: bool) -> Result<&Folder, String> {
         let source = self.source.display();
         let above = self

@@ -1,4 +1,4 @@
-//! How the agent asks its hands.
+//! The agent's client for the privileged helper.
 
 use std::io;
 use std::net::TcpListener;
@@ -16,22 +16,22 @@ use tokio::time::timeout;
 use super::allowed::{FILE, TIMEOUT_SECONDS_MAX};
 use super::listening;
 
-/// How long an answer may take. Commands have a shorter bound of their own.
+/// Timeout for a response. Commands have their own, shorter timeouts.
 const ANSWER_MAX: Duration = Duration::from_secs(2 * TIMEOUT_SECONDS_MAX + 60);
 
-/// What is said where nobody listens.
+/// Message for when the helper is not listening.
 const MISSING: &str = "this node lets the agent write no files and run no commands: root allows it by \
                        `systemctl enable --now peerage-hands.socket`";
 
-/// How long the hands may be silent about an engine. A list takes at most 30 s.
+/// Timeout for the helper's next report about an engine. A listing takes at most 30 s.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
 
-/// What the hands tell of one engine.
+/// The stream of the helper's reports about one engine.
 #[derive(Debug)]
 pub struct Reports(BufReader<UnixStream>);
 
 impl Reports {
-    /// The next report; `None` where the hands have ended, or hang.
+    /// Returns the next report, or `None` if the helper has exited or hangs.
     pub async fn next(&mut self) -> Option<Report> {
         self.line().await
     }
@@ -43,30 +43,30 @@ impl Reports {
     }
 }
 
-/// Where the hands are asked.
+/// A client for the privileged helper.
 #[derive(Debug, Clone)]
 pub struct Hands {
     socket: PathBuf,
 }
 
 impl Hands {
-    /// The hands that listen on this socket.
+    /// Creates a client for the helper that listens on `socket`.
     pub fn at(socket: PathBuf) -> Self {
         Self { socket }
     }
 
-    /// Has something done. Answers with whether anything changed.
+    /// Sends a request and returns whether anything changed.
     ///
     /// # Errors
-    /// Why it is not done, in words. What the hands had begun may be done in part.
+    /// A message that says why the request failed. It may have been partly executed.
     pub async fn ask(&self, request: &Request) -> Result<bool, String> {
         self.verdict(request).await?
     }
 
-    /// As [`ask`](Self::ask). The inner error is a refusal of the hands.
+    /// Like [`ask`](Self::ask), but returns the helper's refusal as the inner error.
     ///
     /// # Errors
-    /// They did not answer, so it is not known what they did.
+    /// If the helper did not respond, so the outcome is unknown.
     pub async fn verdict(&self, request: &Request) -> Result<Result<bool, String>, String> {
         Ok(match self.answer(request).await? {
             None => Err(MISSING.to_owned()),
@@ -75,11 +75,11 @@ impl Hands {
         })
     }
 
-    /// Has something done that is off unless root has this table in `hands.toml`. Where it is off, it answers with
-    /// how to turn it on.
+    /// Sends a request for a feature that is disabled unless the allowlist has this `table`. If it
+    /// is disabled, returns a message that says how to enable it.
     ///
     /// # Errors
-    /// As [`ask`](Self::ask).
+    /// As for [`ask`](Self::ask).
     pub async fn follow(&self, request: &Request, table: &str) -> Result<Option<String>, String> {
         match self.answer(request).await? {
             None => Ok(Some(MISSING.to_owned())),
@@ -91,10 +91,10 @@ impl Hands {
         }
     }
 
-    /// A listener on the port of http-01, which does not block. The port is free again when it is dropped.
+    /// Obtains a non-blocking listener on the http-01 port. Dropping it releases the port.
     ///
     /// # Errors
-    /// Root does not allow it, or the port is in use; the words say what to do.
+    /// If the allowlist does not permit it, or the port is in use. The message says what to do.
     pub async fn listen(&self) -> Result<TcpListener, String> {
         match self.reply(&Request::Listen).await?.ok_or(MISSING)? {
             (Answer::Failed(why), _) => Err(why),
@@ -105,10 +105,10 @@ impl Hands {
         }
     }
 
-    /// Has the guests of an engine listed, from now on. `place` is where the configuration has the engine.
+    /// Subscribes to reports about an engine's guests. `place` is the engine's configured path.
     ///
     /// # Errors
-    /// Root does not allow it; the words say how to.
+    /// If the allowlist does not permit it. The message says how to allow it.
     pub async fn guests(&self, source: Source, place: Option<PathBuf>) -> Result<Reports, String> {
         let stream = self
             .send(&Request::Guests { source, place })
@@ -122,10 +122,11 @@ impl Hands {
         }
     }
 
-    /// Has a guest started or stopped. The inner error is the engine's, or says that the hands ended meanwhile.
+    /// Starts or stops a guest. The inner error comes from the engine, or says that the helper
+    /// exited during the request.
     ///
     /// # Errors
-    /// Root does not allow it; the words say how to.
+    /// If the allowlist does not permit it. The message says how to allow it.
     pub async fn power(
         &self,
         order: Order,
@@ -140,7 +141,8 @@ impl Hands {
         }
     }
 
-    /// The files that change when root allows something new: the list at its usual place, and the socket.
+    /// Returns the paths that change when root allows something new: the default allowlist and the
+    /// socket.
     pub fn files(&self) -> [PathBuf; 2] {
         [FILE.into(), self.socket.clone()]
     }
@@ -149,7 +151,7 @@ impl Hands {
         Ok(self.reply(request).await?.map(|(answer, _)| answer))
     }
 
-    /// `None` where nobody listens.
+    /// Sends a request with a timeout. Returns `None` if the helper is not listening.
     async fn reply(&self, request: &Request) -> Result<Option<Reply>, String> {
         let hands = "the process that does it for the agent (peerage hands)";
         match timeout(ANSWER_MAX, self.exchange(request)).await {
@@ -177,7 +179,7 @@ impl Hands {
     }
 }
 
-/// An answer, and the socket that came with it.
+/// A response, and the socket that was passed with it, if any.
 type Reply = (Answer, Option<OwnedFd>);
 
 fn not_running(source: Source, key: &str) -> String {

@@ -7,20 +7,21 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
-/// Their names.
+/// The file names.
 pub(super) const NAMES: [&str; 5] =
     ["cert.pem", "chain.pem", "fullchain.pem", "privkey.pem", "combined.pem"];
 
-/// The mode of the files without the key.
+/// Mode of the files that do not contain the private key.
 const PUBLIC_MODE: u32 = 0o644;
 
-/// The last line of a certificate (RFC 7468).
+/// The last line of a PEM certificate (RFC 7468).
 const END: &str = "-----END CERTIFICATE-----";
 
-/// The files, each with its bare name as its path.
+/// Builds the files, each with its bare name as its path.
 ///
 /// # Errors
-/// The request is unfit, or the key is not the leaf's. The words quote nothing of the key.
+/// If the request is invalid, or the key does not match the leaf certificate. The message never
+/// quotes the key.
 pub(super) fn files(cert: &CertFiles) -> Result<Vec<NewFile>, String> {
     cert.check()?;
     let (key, full) = (format!("{}\n", cert.key.trim()), format!("{}\n", cert.chain.trim()));

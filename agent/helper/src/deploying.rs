@@ -1,7 +1,9 @@
-//! The files of a certificate. `FOLDER/current` leads to a whole version at every moment, also after a kill.
+//! Atomic deployment of certificate files. `DIR/current` always points to a complete version, even
+//! if the process is killed.
 //!
-//! A version is written in a folder that only root may enter, gets its name when it is on the disk, and is never
-//! changed. One rename of the link puts it in force. The next request clears what a killed process left.
+//! A version is written to a directory that only root can enter, renamed once it is on disk, and
+//! never modified. A single rename of the symlink activates it. The next request cleans up after a
+//! killed process.
 
 use std::fmt;
 use std::io;
@@ -20,25 +22,27 @@ use tracing::{info, warn};
 use super::writing::Draft;
 use super::{bundle, folders};
 
-/// The link that programs read through.
+/// The symlink through which programs read the certificate.
 pub(super) const CURRENT: &str = "current";
 
-/// The link before it replaces [`CURRENT`].
+/// Temporary name of the symlink before it replaces [`CURRENT`].
 const NEXT_LINK: &str = ".peerage-link";
 
-/// The folder of a version while it is written.
+/// Temporary name of a version's directory while it is written.
 const UNFINISHED: &str = ".peerage-new";
 
-/// The mode of a version's folder. It belongs to root, so the owner of the files cannot swap them.
+/// Mode of a version's directory. It is owned by root, so the owner of the files cannot replace
+/// them.
 const FOLDER_MODE: u32 = 0o755;
 
-/// How many adopted entries one folder keeps aside.
+/// Maximum number of foreign `current` entries that are moved aside in one directory.
 const ASIDE_MAX: u32 = 100;
 
-/// Deploys a certificate in or below a listed folder. Answers with whether `current` changed.
+/// Deploys a certificate in or below an allowlisted directory. Returns whether `current` changed.
 ///
 /// # Errors
-/// The request is unfit, something of others is in the way, or the disk fails. `current` is whole all the same.
+/// If the request is invalid, a foreign file is in the way, or the disk fails. `current` remains
+/// complete.
 pub(super) fn deploy(listed: &Path, cert: &CertFiles) -> io::Result<bool> {
     let files = bundle::files(cert).map_err(io::Error::other)?;
     let below = cert.folder.strip_prefix(listed).map_err(io::Error::other)?;
@@ -54,7 +58,7 @@ pub(super) fn deploy(listed: &Path, cert: &CertFiles) -> io::Result<bool> {
     folders::unlink(&versions.folder, NEXT_LINK)?;
     if let Current::Ours(version) = &current {
         versions.prune(version)?;
-        // A version that cannot be read is replaced like one that was changed.
+        // An unreadable version is replaced like a modified one.
         if versions.holds(version, &files).unwrap_or(false) {
             return Ok(false);
         }
@@ -73,14 +77,14 @@ pub(super) fn deploy(listed: &Path, cert: &CertFiles) -> io::Result<bool> {
     Ok(true)
 }
 
-/// What has the name [`CURRENT`].
+/// What is found at [`CURRENT`].
 enum Current {
     Missing,
     Ours(Version),
     Foreign,
 }
 
-/// A folder `peerage-NUMBER-SERIAL`. A later version has a higher number.
+/// A version directory, `peerage-NUMBER-SERIAL`. Later versions have higher numbers.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Version {
     number: u64,
@@ -102,7 +106,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// The folder of one certificate.
+/// The directory that holds the versions of one certificate.
 struct Versions<'a> {
     folder: OwnedFd,
     /// For the log only.
@@ -121,7 +125,7 @@ impl Versions<'_> {
         }
     }
 
-    /// The oldest comes first.
+    /// Lists all versions, oldest first.
     fn all(&self) -> io::Result<Vec<Version>> {
         let names = folders::names(&self.folder)?;
         let mut all: Vec<_> = names.iter().filter_map(|name| Version::named(name)).collect();
@@ -129,7 +133,7 @@ impl Versions<'_> {
         Ok(all)
     }
 
-    /// Whether a version has these files, with their owners and modes.
+    /// Returns whether a version has exactly these file contents, owners and modes.
     fn holds(&self, version: &Version, files: &[NewFile]) -> io::Result<bool> {
         let folder = self.enter(&version.to_string())?;
         for file in files {
@@ -161,7 +165,7 @@ impl Versions<'_> {
         Ok(renameat(&self.folder, NEXT_LINK, &self.folder, CURRENT)?)
     }
 
-    /// Makes the link under a free name, and swaps it with the foreign entry.
+    /// Creates the symlink under an unused name and exchanges it with the foreign entry.
     fn adopt(&self, name: &str) -> io::Result<()> {
         let Self { folder, path } = self;
         let taken = folders::names(folder)?;
@@ -173,7 +177,7 @@ impl Versions<'_> {
         })?;
         symlinkat(name, folder, &aside)?;
         if renameat_with(folder, &aside, folder, CURRENT, RenameFlags::EXCHANGE).is_err() {
-            // NFS cannot swap, so there `current` is missing for a moment.
+            // NFS does not support `RENAME_EXCHANGE`, so `current` is briefly missing there.
             folders::unlink(folder, &aside)?;
             renameat(folder, CURRENT, folder, &aside)?;
             symlinkat(name, folder, CURRENT)?;
@@ -182,9 +186,9 @@ impl Versions<'_> {
         Ok(())
     }
 
-    /// Removes all versions but the current one and that of the certificate before it.
+    /// Removes all versions except the current one and that of the previous certificate.
     fn prune(&self, current: &Version) -> io::Result<()> {
-        // The link must be on the disk before a version goes to which it led.
+        // The new symlink must be durable before a version that it replaced is removed.
         fsync(&self.folder)?;
         let all = self.all()?;
         let previous = all.iter().rfind(|old| *old < current && old.serial != current.serial);
@@ -196,7 +200,7 @@ impl Versions<'_> {
         Ok(())
     }
 
-    /// Removes our files in a folder, and then the folder, which fails if others put files there.
+    /// Removes our files from a directory, then the directory. Fails if it contains other files.
     fn remove(&self, name: &str) -> io::Result<()> {
         let folder = match self.enter(name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

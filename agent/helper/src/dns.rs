@@ -1,4 +1,5 @@
-//! Hooks that change TXT records for dns-01. Each is called as the ACME client calls it for which it was written.
+//! DNS hooks that change TXT records for dns-01. Each hook is called with the conventions of the
+//! ACME client for which it was written.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -10,10 +11,11 @@ use tracing::info;
 
 use super::running::{Command, With, run};
 
-/// The script that loads a provider of acme.sh.
+/// The script that loads an acme.sh DNS provider.
 const DNSAPI: &str = include_str!("dnsapi.sh");
 
-/// Variables by which settings would choose the code that root runs. This catches slips; it cannot be complete.
+/// Environment variables that would let settings choose the code that root runs. This denylist
+/// catches mistakes; it cannot be complete.
 const LOADERS: [&str; 12] = [
     "BASH_ENV",
     "ENV",
@@ -29,7 +31,7 @@ const LOADERS: [&str; 12] = [
     "SHELLOPTS",
 ];
 
-/// A table `[dns.NAME]`.
+/// A `[dns.NAME]` table of the allowlist.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Hook {
@@ -40,9 +42,9 @@ pub(super) struct Hook {
     cleanup: Option<Vec<String>>,
     /// For acme.sh: its main file, whose functions the providers use.
     library: Option<String>,
-    /// How long a call may take, in seconds.
+    /// Timeout for one call, in seconds.
     timeout: Option<u64>,
-    /// The variables that the data of a plugin may set.
+    /// The environment variables that a plugin's data may set.
     #[serde(default)]
     variables: Vec<String>,
 }
@@ -61,13 +63,13 @@ enum Style {
 }
 
 impl Hook {
-    /// Its commands as root wrote them.
+    /// Returns the hook's commands as configured.
     pub(super) fn commands(&self) -> impl Iterator<Item = Command> {
         let all = [&self.run].into_iter().chain(&self.cleanup);
         all.map(|run| Command { run: run.clone(), timeout: self.timeout })
     }
 
-    /// What is wrong with the table, as words that follow "it".
+    /// Returns the table's validation error, if any, phrased to follow "it".
     pub(super) fn fault(&self) -> Option<String> {
         if let Some(name) = self.variables.iter().find(|name| !is_settable(name)) {
             return Some(format!("lists {name:?}, which is no variable that settings may set"));
@@ -85,10 +87,11 @@ impl Hook {
         Some(fault.to_owned())
     }
 
-    /// Adds or removes a value. Answers with whether a command was run.
+    /// Adds or removes a TXT value. Returns whether a command was run.
     ///
     /// # Errors
-    /// The change is unfit, sets a variable that is not listed, or the hook failed or took too long.
+    /// If the change is invalid or sets a variable that is not allowlisted, or if the hook fails or
+    /// times out.
     pub(super) async fn change(&self, change: &DnsChange) -> Result<bool, String> {
         change.check()?;
         let name = format!("dns.{}", change.hook);
@@ -116,7 +119,7 @@ impl Hook {
         Ok(true)
     }
 
-    /// The command line; `None` where the hook has no command for this change.
+    /// Builds the command line. Returns `None` if the hook has no command for this change.
     fn words(&self, change: &DnsChange, scratch: &Path) -> Option<Vec<String>> {
         let DnsChange { fqdn, token, value, is_added, .. } = change;
         let verb = |add: &'static str, remove: &'static str| if *is_added { add } else { remove };
@@ -155,8 +158,9 @@ impl Hook {
     }
 }
 
-/// The domain for a hook that puts `_acme-challenge.` in front by itself. Where a CNAME leads to a name without
-/// that label, the hook gets the proved domain and has to know the target, as those for acme-dns do.
+/// Returns the domain for a hook that prepends `_acme-challenge.` itself. If a CNAME points to a
+/// name without that label, the hook gets the domain being validated and must know the target, as
+/// acme-dns hooks do.
 fn domain(change: &DnsChange) -> &str {
     change.fqdn.strip_prefix("_acme-challenge.").unwrap_or(&change.domain)
 }

@@ -1,7 +1,8 @@
-//! Ways through folders on which no link is followed: whoever may change a folder could lead root elsewhere by one.
+//! Directory traversal that never follows symlinks. Otherwise anyone who can modify a directory
+//! could redirect root's writes.
 //!
-//! They go one name at a time. `openat2` could do it in one call, but systemd forbids that call in our unit
-//! (`RestrictSUIDSGID`).
+//! Paths are opened one component at a time. `openat2` could do it in one call, but
+//! `RestrictSUIDSGID` in our systemd unit blocks that call.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -10,13 +11,13 @@ use std::path::{Component, Path};
 use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, mkdirat, openat, unlinkat};
 use rustix::io::Errno;
 
-/// The mode of a folder that is made on the way.
+/// Mode of directories created along a path.
 const MODE: Mode = Mode::from_raw_mode(0o755);
 
-/// How many entries a folder may have whose names are read.
+/// Maximum number of entries in a directory that is listed.
 const ENTRIES_MAX: usize = 10_000;
 
-/// The place of a folder that is there, by its whole path.
+/// Returns an `O_PATH` descriptor for an existing directory, given its absolute path.
 pub(super) fn find(path: &Path) -> io::Result<OwnedFd> {
     descend(
         enter(CWD, Path::new("/"), false)?,
@@ -25,7 +26,8 @@ pub(super) fn find(path: &Path) -> io::Result<OwnedFd> {
     )
 }
 
-/// The place of a folder below another one. With `creates`, missing folders are made.
+/// Returns an `O_PATH` descriptor for a directory below `from`. With `creates`, missing directories
+/// are created.
 pub(super) fn descend(from: OwnedFd, below: &Path, creates: bool) -> io::Result<OwnedFd> {
     below.components().try_fold(from, |above, part| match part {
         Component::Normal(name) => enter(above, Path::new(name), creates),
@@ -33,12 +35,12 @@ pub(super) fn descend(from: OwnedFd, below: &Path, creates: bool) -> io::Result<
     })
 }
 
-/// Opens a place, so that its folder can be read, changed and synced.
+/// Reopens an `O_PATH` descriptor so that the directory can be read, modified and synced.
 pub(super) fn open(place: OwnedFd) -> io::Result<OwnedFd> {
     Ok(openat(place, ".", OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?)
 }
 
-/// The names in an open folder. It is an error if there are more than [`ENTRIES_MAX`].
+/// Lists the names in an open directory. Fails if there are more than [`ENTRIES_MAX`].
 pub(super) fn names(folder: &OwnedFd) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in Dir::read_from(folder)? {
@@ -52,7 +54,7 @@ pub(super) fn names(folder: &OwnedFd) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Removes a file or a link. Answers with whether it was there.
+/// Removes a file or symlink. Returns whether it existed.
 pub(super) fn unlink(folder: &OwnedFd, name: impl AsRef<Path>) -> io::Result<bool> {
     match unlinkat(folder, name.as_ref(), AtFlags::empty()) {
         Ok(()) => Ok(true),
@@ -61,12 +63,13 @@ pub(super) fn unlink(folder: &OwnedFd, name: impl AsRef<Path>) -> io::Result<boo
     }
 }
 
-/// This takes no right to read the folder, which a server may deny to root.
+/// Opens one path component. `O_PATH` needs no read permission, which a file server may deny to
+/// root.
 fn enter(above: impl AsFd, name: &Path, creates: bool) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let found = || openat(&above, name, flags, Mode::empty());
     match found() {
-        // Another host may make the same folder on a share just now.
+        // Another host may be creating the same directory on a share.
         Err(Errno::NOENT) if creates => match mkdirat(&above, name, MODE) {
             Ok(()) | Err(Errno::EXIST) => Ok(found()?),
             Err(error) => Err(error.into()),

@@ -1,5 +1,5 @@
-//! Sections of the settings that this host follows by itself, where root says so: the names of hosts, the servers
-//! that tell the time, and the certificate authorities that are trusted.
+//! Applies settings sections to the host's own configuration, if the allowlist enables them: host
+//! names, time servers and trusted certificate authorities.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -12,33 +12,34 @@ use serde::Deserialize;
 use super::running::Command;
 use super::writing::Draft;
 
-/// What the names of our files begin with in a folder that others use, too.
+/// Name prefix of our files in a shared directory.
 const OURS: &str = "peerage-";
 
-/// The lines around a block in a file of others.
+/// Marker lines around our block in a shared file.
 const BEGIN: &str = "# begin of peerage: these lines come from the settings of the Data Center";
 const END: &str = "# end of peerage";
 
-/// Where the texts of a section go, and what is run after that.
+/// A `[follow.NAME]` table: where a section's rendered texts are written, and the command to run
+/// afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Follow {
-    /// A file that says nothing else.
+    /// A file that contains only the text.
     file: Option<PathBuf>,
-    /// A file of others, in which the text is a block.
+    /// A shared file that contains the text as a marked block.
     block: Option<PathBuf>,
-    /// A folder with a file for each text.
+    /// A directory with one file per text.
     folder: Option<PathBuf>,
-    /// Which of the texts goes into the file, by its name; the first where none is named.
+    /// The name of the text to write to the file. Defaults to the first text.
     form: Option<String>,
-    /// What is run when something has changed.
+    /// The command to run after a change.
     #[serde(default)]
     run: Vec<String>,
     timeout: Option<u64>,
 }
 
 impl Follow {
-    /// What is wrong with it, if anything is.
+    /// Returns the table's validation error, if any.
     pub(super) fn fault(&self) -> Option<&'static str> {
         let places = [&self.file, &self.block, &self.folder].into_iter().flatten();
         match places.clone().count() {
@@ -48,14 +49,14 @@ impl Follow {
         }
     }
 
-    /// What is run when something has changed.
+    /// Returns the command to run after a change.
     pub(super) fn command(&self) -> Option<Command> {
         let run = self.run.clone();
         (!run.is_empty()).then_some(Command { run, timeout: self.timeout })
     }
 
-    /// Makes the host say these texts, and nothing that was said there before. Answers with whether that changed
-    /// anything.
+    /// Writes these texts to the host, replacing whatever was written before. Returns whether
+    /// anything changed.
     pub(super) fn say(&self, texts: &[Text]) -> io::Result<bool> {
         let chosen = match &self.form {
             Some(form) => texts.iter().find(|text| text.name == *form),
@@ -101,7 +102,7 @@ fn plain(path: &Path, text: &str) -> io::Result<Draft> {
     Draft::new(Path::new("/"), file)
 }
 
-/// Gives a file its place. Answers with whether another one was there.
+/// Installs a file if it differs from the existing one. Returns whether it did.
 pub(super) fn put(draft: Draft) -> io::Result<bool> {
     let differs = draft.differs()?;
     if differs {
@@ -111,7 +112,7 @@ pub(super) fn put(draft: Draft) -> io::Result<bool> {
     Ok(differs)
 }
 
-/// Answers with whether the file was there.
+/// Removes a file. Returns whether it existed.
 pub(super) fn remove(file: &Path) -> io::Result<bool> {
     match fs::remove_file(file) {
         Ok(()) => Ok(true),
@@ -120,14 +121,14 @@ pub(super) fn remove(file: &Path) -> io::Result<bool> {
     }
 }
 
-/// A text of others with our block as it is to be; without one where it is empty.
+/// Returns `old` with our block replaced by `block`, or removed if `block` is empty.
 fn with_block(old: &str, block: &str) -> io::Result<String> {
     let line = |line: &str| old.lines().position(|other| other == line);
     let lines: Vec<&str> = old.lines().collect();
     let (before, after) = match (line(BEGIN), line(END)) {
         (Some(begin), Some(end)) if begin < end => (&lines[..begin], &lines[end + 1..]),
         (None, None) => (&lines[..], &lines[lines.len()..]),
-        // Nothing tells which lines are ours.
+        // Without both markers it is unknown which lines are ours.
         _ => {
             return Err(io::Error::other(
                 "the block lacks its first or last line: remove the rest of it",

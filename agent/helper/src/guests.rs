@@ -1,5 +1,6 @@
-//! The guests of listed engines. Root talks with the engine itself and never passes its socket on: whoever has Docker's
-//! socket is root. So the agent gets lists, and can have guests started and stopped, and nothing else.
+//! Guest operations on allowlisted engines. The helper talks to the engine itself and never passes
+//! its socket on, because access to Docker's socket is equivalent to root. The agent can only list,
+//! start and stop guests.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,10 +17,10 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::info;
 
-/// How much longer than the guest an engine is waited for.
+/// Extra time allowed for the engine beyond the guest's own deadline.
 const LATE_MAX: Duration = Duration::from_secs(30);
 
-/// The table `[guests]`.
+/// The `[guests]` table of the allowlist.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Engines {
@@ -27,11 +28,11 @@ pub(super) struct Engines {
     list: Vec<Engine>,
     /// The engines whose guests may be started and stopped, and listed.
     power: Vec<Engine>,
-    /// The sockets and folders of engines that are not at their usual places.
+    /// The sockets and directories of engines that are not at their default locations.
     at: BTreeMap<Engine, PathBuf>,
 }
 
-/// What the agent wants of an engine.
+/// The kind of access to an engine that the agent requests.
 #[derive(Clone, Copy)]
 pub(super) enum Wish {
     List,
@@ -39,7 +40,7 @@ pub(super) enum Wish {
 }
 
 impl Engines {
-    /// What is wrong with the table.
+    /// Returns the table's validation error, if any.
     pub(super) fn fault(&self) -> Option<String> {
         let mut named = self.list.iter().chain(&self.power).chain(self.at.keys());
         named.any(|engine| *engine == Engine::Other).then(|| {
@@ -47,10 +48,11 @@ impl Engines {
         })
     }
 
-    /// The engine, where root allows this. `place` is where the agent's configuration has it. It may block.
+    /// Returns the engine if this access is allowed. `place` is the engine's path in the agent's
+    /// configuration. May block.
     ///
     /// # Errors
-    /// Words that say how to allow it in this file.
+    /// A message that says how to allow the access in `file`.
     pub(super) fn site(
         &self,
         wish: Wish,
@@ -82,7 +84,8 @@ impl Engines {
     }
 }
 
-/// Answers, and then writes one report after the other, until the agent hangs up or `is_allowed` says no.
+/// Sends the response and then streams reports, until the agent disconnects or `is_allowed` returns
+/// false.
 pub(super) async fn report<F: Future<Output = bool>>(
     site: &Site,
     stream: &mut UnixStream,
@@ -115,7 +118,7 @@ async fn write(to: &mut WriteHalf<'_>, line: &(impl Serialize + Sync)) -> Option
     to.write_all(&line).await.ok()
 }
 
-/// Has a guest started or stopped.
+/// Starts or stops a guest.
 pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, String> {
     info!("asks {} to {} {:?}", site.source, order.action, order.name);
     let taken = timeout(order.deadline() + LATE_MAX, engines::power(site, order)).await;

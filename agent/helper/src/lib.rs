@@ -1,10 +1,11 @@
-//! The hands of the agent: what only root can do on this host.
+//! The privileged helper, which does what only root can do on this host (privilege separation).
 //!
-//! The agent is a user without rights. It asks `peerage hands`, a process of root that writes files and mounts
-//! storages in listed folders, and runs listed commands. What is listed stands in a file of this host that only root
-//! writes ([`FILE`]). Settings name folders and commands, and never bring any: whoever may write settings is not
-//! root on a node by that. For certificates it also deploys files, opens port 80 and runs DNS hooks. For
-//! guests it talks with listed engines.
+//! The agent runs as an unprivileged user. It sends requests to `peerage helper`, a root process
+//! that writes files and mounts storages in allowlisted directories, and runs allowlisted commands.
+//! The allowlist is a local file that only root can write ([`FILE`]). Settings can refer to
+//! directories and commands but never define them, so permission to write settings does not give
+//! root on a node. For certificates, the helper also deploys files, opens port 80 and runs DNS
+//! hooks. For guests, it talks to allowlisted engines.
 
 mod allowed;
 mod asking;

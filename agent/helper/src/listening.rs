@@ -1,5 +1,5 @@
-//! The port of http-01. Root binds it and passes the socket to the agent, so root reads nothing from the network,
-//! and the port is free again when the agent drops the socket.
+//! The http-01 port. The helper binds it and passes the socket to the agent, so root never reads
+//! from the network, and the port is released when the agent drops the socket.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -16,13 +16,13 @@ use tokio::io::Interest;
 use tokio::net::UnixStream;
 use tracing::info;
 
-/// The port at which authorities ask (RFC 8555, section 8.3).
+/// The port to which certificate authorities connect (RFC 8555, section 8.3).
 const PORT: u16 = 80;
 
-/// How many connections may wait for the agent.
+/// Listen backlog of the socket.
 const BACKLOG: i32 = 1024;
 
-/// The table `[http-01]`.
+/// The `[http-01]` table of the allowlist.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Port {
@@ -30,10 +30,10 @@ pub(super) struct Port {
 }
 
 impl Port {
-    /// A socket that listens and does not block.
+    /// Opens a non-blocking listening socket.
     ///
     /// # Errors
-    /// The port is in use, or this host does not have the address.
+    /// If the port is in use, or the address is not one of this host's.
     pub(super) fn open(&self) -> Result<OwnedFd, String> {
         let address = self.listen.unwrap_or((Ipv6Addr::UNSPECIFIED, PORT).into());
         let socket = match bind(address) {
@@ -62,14 +62,15 @@ fn bind(address: SocketAddr) -> Result<OwnedFd, Errno> {
     if address.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, false)?;
     }
-    // Connections of the last order may still be in TIME_WAIT.
+    // Connections from the previous ACME order may still be in TIME_WAIT.
     sockopt::set_socket_reuseaddr(&socket, true)?;
     net::bind(&socket, &address)?;
     net::listen(&socket, BACKLOG)?;
     Ok(socket)
 }
 
-/// Sends a socket ahead of the answer. It travels with a space, which JSON ignores (unix(7), `SCM_RIGHTS`).
+/// Passes a socket ahead of the response (unix(7), `SCM_RIGHTS`). It is attached to a space
+/// character, which JSON ignores.
 pub(super) async fn pass(stream: &UnixStream, socket: OwnedFd) -> io::Result<()> {
     let send = || {
         let sockets = [socket.as_fd()];
@@ -82,7 +83,7 @@ pub(super) async fn pass(stream: &UnixStream, socket: OwnedFd) -> io::Result<()>
     stream.async_io(Interest::WRITABLE, send).await
 }
 
-/// The first byte of an answer, and the socket that came with it.
+/// Receives the first byte of a response, and the socket attached to it, if any.
 pub(super) async fn receive(stream: &UnixStream) -> io::Result<(u8, Option<OwnedFd>)> {
     let receive = || {
         let mut first = [0];

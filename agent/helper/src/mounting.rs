@@ -1,7 +1,8 @@
-//! Storages as mount units of systemd.
+//! Mounts storages through systemd mount units.
 //!
-//! Each step looks at what is there first, so the next process finishes what one that was killed began. This process
-//! never enters a mounted folder, where a dead server would hold it: [`probe`](super::probing::probe) does.
+//! Every step is idempotent, so the next process completes the work of one that was killed. This
+//! process never enters a mounted directory, where a dead server would block it;
+//! [`probe`](super::probing::probe) does that.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,26 +23,28 @@ use super::probing::{Probe, is_mounted, place_of, probe};
 use super::running::{Command, With, run};
 use super::writing::Draft;
 
-/// Where the units lie. From here systemd mounts them at a boot, also without the agent.
+/// Directory of the mount units. systemd mounts them at boot, even without the agent.
 const UNITS: &str = "/etc/systemd/system";
 
-/// Where passwords lie, and what each storage was mounted with.
+/// Directory for credentials, and for the record of the options with which each storage was
+/// mounted.
 const STATE: &str = "/etc/peerage/storage";
 
-/// The ending of a file there which says that root made the folder of a mount, so that it stays.
+/// Extension of the state file which records that root created the mount point, so that it is not
+/// removed.
 const KEEP: &str = "keep";
 
-/// What root allows of storages.
+/// The `[storage]` table of the allowlist.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Mounts {
-    /// The folders in which storages may lie: directly, so that no storage lies in another one, whose server could
-    /// lead root anywhere by a link.
+    /// The directories in which storages may be located. Only direct children are allowed, so that
+    /// no storage is nested in another, whose server could redirect root with a symlink.
     pub(super) folders: Vec<PathBuf>,
 }
 
 impl Mounts {
-    /// What a storage needs, if root allows it.
+    /// Returns the layout of a storage, if its location is allowed.
     pub(super) fn layout(&self, id: &str, storage: &Storage) -> Result<Layout, String> {
         let layout = storage.layout(id, &state(&storage.path, "credentials"))?;
         let above = Path::new(&layout.path).parent().unwrap_or(Path::new("/"));
@@ -55,7 +58,7 @@ impl Mounts {
     }
 }
 
-/// Mounts a storage where it needs that, makes its folders, and finds out whether it answers.
+/// Mounts a storage if necessary, creates its directories, and checks that it responds.
 pub(super) async fn set_up(id: &str, layout: Layout, creates: bool) -> Result<(), String> {
     let Layout { path, unit, mount_point, folders } = layout;
     let is_as_set = match &unit {
@@ -71,8 +74,9 @@ pub(super) async fn set_up(id: &str, layout: Layout, creates: bool) -> Result<()
     }
 }
 
-/// Answers with whether the storage is mounted as its unit says now. It is never unmounted for new options: that
-/// would stop the programs that use it, on all hosts at once.
+/// Installs the unit and mounts the storage. Returns whether the active mount matches the unit. A
+/// storage is never remounted for new options, because that would stop the programs that use it on
+/// all hosts at once.
 async fn mount(id: &str, path: &str, unit: &MountUnit, creates: bool) -> Result<bool, String> {
     let (file, name) = (Path::new(UNITS).join(&unit.name), unit.name.as_str());
     let before = tokio::fs::read_to_string(&file).await.ok();
@@ -85,7 +89,7 @@ async fn mount(id: &str, path: &str, unit: &MountUnit, creates: bool) -> Result<
     }
     let mut is_as_set = true;
     if is_up {
-        // systemd draws this id each time that it mounts.
+        // systemd generates a new invocation id for each mount.
         let (mounting, record) =
             (property(name, "InvocationID").await? + "\n", state(path, "mounted"));
         let known = tokio::fs::read_to_string(&record).await.unwrap_or_default();
@@ -95,7 +99,8 @@ async fn mount(id: &str, path: &str, unit: &MountUnit, creates: bool) -> Result<
     } else {
         on_disk(path, move |path| close(path, creates)).await?;
     }
-    // The unit comes first: by it a password is found again when the storage is gone.
+    // Write the unit first: it is how the credentials file is found for cleanup after the storage
+    // is deleted.
     let is_new = write(file, Some(unit.text.clone()), 0o644).await?;
     write(state(path, "credentials"), unit.credentials.clone(), 0o600).await?;
     write(state(path, KEEP), (!creates).then(String::new), 0o600).await?;
@@ -116,7 +121,7 @@ async fn mount(id: &str, path: &str, unit: &MountUnit, creates: bool) -> Result<
     Ok(is_as_set)
 }
 
-/// A unit of ours.
+/// A mount unit that peerage manages.
 #[derive(Debug)]
 pub(super) struct Mounted {
     id: String,
@@ -125,7 +130,7 @@ pub(super) struct Mounted {
 }
 
 impl Mounted {
-    /// All units of ours, but for those of these storages.
+    /// Lists all managed mount units, except those of the storages in `kept`.
     pub(super) async fn all_but(
         kept: BTreeMap<String, Option<String>>,
     ) -> Result<Vec<Self>, String> {
@@ -151,17 +156,18 @@ impl Mounted {
         .await
     }
 
-    /// Unmounts it, unless a program uses it, and takes away its unit, its password and its empty folder.
+    /// Unmounts the storage unless it is in use, then removes its unit, credentials and empty mount
+    /// point.
     pub(super) async fn take_away(&self) -> Result<(), String> {
         let (Self { id, path, unit }, begun) = (self, SystemTime::now());
         systemctl(&["disable", "--quiet", "--no-reload", unit]).await?;
-        // Otherwise systemd would stop the services that require it, at each attempt.
+        // Otherwise systemd would stop the services that require the mount, on every attempt.
         let stopped = systemctl(&["stop", "--job-mode=ignore-requirements", unit]).await;
         if is_mounted(path).map_err(|error| error.to_string())? {
             return Err(format!("storage/{id}: {}", why_not("unmounted", unit, begun).await));
         }
         stopped?;
-        // A folder that is gone, or that somebody has filled, is left as it is.
+        // A directory that is missing or not empty is left alone.
         let keep = state(path, KEEP);
         let _ = on_disk(path, move |path| {
             set_immutable(&unmounted(path, false)?, false);
@@ -183,10 +189,10 @@ impl Mounted {
     }
 }
 
-/// Makes the folder of a mount so that no program can write into it while nothing is mounted there.
+/// Prepares a mount point so that no program can write into it while nothing is mounted.
 fn close(path: &Path, creates: bool) -> io::Result<()> {
     let folder = unmounted(path, creates)?;
-    // Each folder lists itself and the one above it.
+    // Every directory contains `.` and `..`.
     if Dir::read_from(&folder)?.nth(2).is_some() {
         return Err(io::Error::other("it is not empty, and a mount would hide its files"));
     }
@@ -197,7 +203,7 @@ fn close(path: &Path, creates: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Opens the folder of the host on which a storage is mounted, and never the storage itself.
+/// Opens the underlying mount point on the host, never the mounted storage.
 fn unmounted(path: &Path, creates: bool) -> io::Result<OwnedFd> {
     let place = place_of(path, creates)?;
     match is_mounted(&path.to_string_lossy())? {
@@ -206,7 +212,8 @@ fn unmounted(path: &Path, creates: bool) -> io::Result<OwnedFd> {
     }
 }
 
-/// This binds root, too. Where the file system does not have the flag, the mode alone keeps other users out.
+/// Sets or clears the immutable flag, which also applies to root. If the file system lacks it, only
+/// the mode keeps other users out.
 fn set_immutable(folder: &OwnedFd, is_on: bool) {
     if let Ok(mut flags) = ioctl_getflags(folder) {
         flags.set(IFlags::IMMUTABLE, is_on);
@@ -214,12 +221,13 @@ fn set_immutable(folder: &OwnedFd, is_on: bool) {
     }
 }
 
-/// A file about the mount at a folder. A storage that was made anew at another folder has two mounts for a while.
+/// Returns the path of a state file for the mount at `folder`. It is keyed by directory because a
+/// storage that was recreated elsewhere briefly has two mounts.
 fn state(folder: &str, ending: &str) -> PathBuf {
     Path::new(STATE).join(format!("{}.{ending}", folder.trim_matches('/').replace('/', "+")))
 }
 
-/// Makes a file say a text, or takes it away. Answers with whether that changed anything.
+/// Writes `text` to a file, or removes the file if it is `None`. Returns whether anything changed.
 async fn write(file: PathBuf, text: Option<String>, mode: u32) -> Result<bool, String> {
     on_disk(file, move |path| match text {
         Some(text) => put(Draft::new(
@@ -241,7 +249,8 @@ async fn on_disk<T: Send + 'static>(
     done.await.map_err(|error| error.to_string())?
 }
 
-/// Says that a unit is not as it should be, with what `mount` or `umount` has told the journal since then.
+/// Builds the error message for a failed mount or unmount, with the journal output of `mount` or
+/// `umount` after `since`.
 async fn why_not(wanted: &str, unit: &str, since: SystemTime) -> String {
     let since = since.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
     let (since, of_unit) = (format!("--since=@{since:.3}"), format!("_SYSTEMD_UNIT={unit}"));

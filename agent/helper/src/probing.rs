@@ -1,4 +1,4 @@
-//! The look into a storage. It is a process of its own, which can be killed where a server does not answer.
+//! Probes a storage in a separate process, which can be killed if the server does not respond.
 
 use std::fs;
 use std::io;
@@ -11,26 +11,26 @@ use serde::{Deserialize, Serialize};
 use super::folders::{descend, find};
 use super::running::{Command, With, run};
 
-/// The first argument of that process.
+/// The first argument that selects the probe subprocess.
 pub const PROBE: &str = "@probe";
 
-/// How long a storage may take to answer, in seconds.
+/// Timeout for a probe, in seconds.
 const ANSWER_SECONDS: u64 = 10;
 
-/// What the process is to do.
+/// The input of the probe subprocess.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Probe {
-    /// The folder of the storage.
+    /// The storage's directory.
     pub(super) path: String,
-    /// Whether that folder is made where it is missing.
+    /// Whether to create that directory if it is missing.
     pub(super) creates: bool,
-    /// Where something must be mounted.
+    /// A path that must be a mount point.
     pub(super) mount_point: Option<String>,
-    /// The folders that are to be below that of the storage.
+    /// Subdirectories to create in the storage.
     pub(super) folders: Vec<String>,
 }
 
-/// Makes the folders of a storage, and finds out whether it answers.
+/// Creates a storage's directories and checks that it responds.
 pub(super) async fn probe(probe: &Probe) -> Result<(), String> {
     let input = serde_json::to_string(probe).map_err(|error| error.to_string())?;
     let command =
@@ -43,7 +43,7 @@ pub(super) async fn probe(probe: &Probe) -> Result<(), String> {
     }
 }
 
-/// Does what the standard input says. It prints nothing where all is well.
+/// Runs the probe described on standard input. Prints nothing on success.
 pub fn probe_here() {
     let probe = serde_json::from_reader(io::stdin().lock()).map_err(io::Error::from);
     if let Err(error) = probe.and_then(look) {
@@ -60,9 +60,9 @@ fn look(Probe { path, creates, mount_point, folders }: Probe) -> io::Result<()> 
     };
     must_be_mounted()?;
     let storage = place_of(Path::new(&path), creates)?;
-    // From here on the open folder keeps the mount in its place.
+    // From here on, the open directory keeps the mount from being removed.
     must_be_mounted()?;
-    // No cache answers this in place of the server.
+    // `fstatfs` always reaches the server; it is not served from a cache.
     fstatfs(&storage)?;
     for folder in folders {
         let made = descend(storage.try_clone()?, Path::new(&folder), true);
@@ -73,13 +73,14 @@ fn look(Probe { path, creates, mount_point, folders }: Probe) -> io::Result<()> 
     Ok(())
 }
 
-/// Whether something is mounted at this plain path. No file system is asked for that.
+/// Returns whether `path` is a mount point. Reads only the mount table, so it cannot hang on a file
+/// system.
 pub(super) fn is_mounted(path: &str) -> io::Result<bool> {
     let mounts = fs::read("/proc/self/mountinfo")?;
     Ok(String::from_utf8_lossy(&mounts).lines().any(|line| line.split(' ').nth(4) == Some(path)))
 }
 
-/// The place of the folder of a storage. The listed folder above it must be there.
+/// Returns an `O_PATH` descriptor for a storage's directory. The allowlisted parent must exist.
 pub(super) fn place_of(path: &Path, creates: bool) -> io::Result<OwnedFd> {
     let (listed, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
     descend(find(listed)?, Path::new(name), creates)

@@ -1,4 +1,4 @@
-//! Commands, as processes with a bound.
+//! Runs commands as child processes with a timeout.
 
 use std::io;
 use std::path::Path;
@@ -14,31 +14,32 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-/// How long a command may take where `hands.toml` says nothing, in seconds.
+/// Default command timeout, in seconds.
 const TIMEOUT_SECONDS: u64 = 60;
 
-/// Where programs are looked for.
+/// Search path for programs.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// What stands in the words of a command for the file that it judges.
+/// Placeholder in a command's arguments for the file that it validates.
 pub(super) const FILE: &str = "{file}";
 
-/// How long a command that took too long may take to end when it is told to.
+/// Grace period between SIGTERM and SIGKILL for a command that timed out.
 const END_MAX: Duration = Duration::from_secs(5);
 
-/// How long it is waited for output that comes after the end of a command: what it left running may hold on to it.
+/// Time to wait for remaining output after a command exits. A background process may keep the pipe
+/// open.
 const REST_MAX: Duration = Duration::from_millis(200);
 
-/// How long a line of the log is, in bytes; a longer one is several.
+/// Maximum length of a log line, in bytes. Longer lines are split.
 const LINE_MAX: u64 = 500;
 
-/// A command that may be run.
+/// An allowlisted command.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Command {
     /// The program, and its arguments.
     pub(super) run: Vec<String>,
-    /// How long it may take, in seconds.
+    /// Timeout in seconds.
     pub(super) timeout: Option<u64>,
 }
 
@@ -48,25 +49,25 @@ impl Command {
     }
 }
 
-/// What a command is run with.
+/// Options for running a command.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct With<'a> {
-    /// The file that it judges.
+    /// The file that the command validates.
     pub(super) file: Option<&'a Path>,
-    /// What it reads on its standard input.
+    /// The command's standard input.
     pub(super) input: &'a str,
-    /// Its variables, beside `PATH` and `LANG`.
+    /// Environment variables in addition to `PATH` and `LANG`.
     pub(super) environment: &'a [(&'a str, &'a str)],
-    /// Whether it may print secrets, which belong into no log and no message.
+    /// Whether the output may contain secrets, which must not appear in logs or messages.
     pub(super) has_secrets: bool,
-    /// Whether the caller gets what it prints, as one line, and the log says nothing of it.
+    /// Whether the output is returned to the caller as one line instead of being logged.
     pub(super) is_quiet: bool,
 }
 
-/// Runs a command to its end. What it prints goes to the log, and the last line is the answer.
+/// Runs a command to completion. Logs its output and returns the last line.
 ///
 /// # Errors
-/// It could not be started, took too long, or failed; with the last line that it printed.
+/// If it cannot be started, times out or fails. The message includes its last line of output.
 pub(super) async fn run(name: &str, command: &Command, with: With<'_>) -> Result<String, String> {
     let judged = with.file.map(Path::to_string_lossy).unwrap_or_default();
     let words: Vec<_> = command.run.iter().map(|word| word.replace(FILE, &judged)).collect();
@@ -102,7 +103,7 @@ pub(super) async fn run(name: &str, command: &Command, with: With<'_>) -> Result
     outcome.map(|()| last)
 }
 
-/// Starts it in a process group of its own, with one pipe for all that it prints.
+/// Spawns the command in its own process group, with one pipe for stdout and stderr.
 fn start(words: &[String], environment: &[(&str, &str)]) -> io::Result<(Child, pipe::Receiver)> {
     let (output, printed) = io::pipe()?;
     let child = tokio::process::Command::new(&words[0])
@@ -120,7 +121,7 @@ fn start(words: &[String], environment: &[(&str, &str)]) -> io::Result<(Child, p
     Ok((child, pipe::Receiver::from_owned_fd(output.into())?))
 }
 
-/// Gives a command its input, and waits until it ends, also where it does not read all.
+/// Writes `input` to the command and waits for it to exit, even if it does not read all of it.
 async fn feed(child: &mut Child, stdin: Option<ChildStdin>, input: &str) -> io::Result<ExitStatus> {
     let feeding = async {
         if let Some(mut stdin) = stdin {
@@ -134,17 +135,18 @@ async fn feed(child: &mut Child, stdin: Option<ChildStdin>, input: &str) -> io::
     }
 }
 
-/// Ends a command that took too long, with all that it started in its group.
+/// Terminates a command that timed out, together with its process group.
 async fn end(child: &mut Child, id: Option<u32>) {
     let Some(group) = id.and_then(|id| Pid::from_raw(id.cast_signed())) else { return };
     let _ = kill_process_group(group, Signal::TERM);
     let _ = timeout(END_MAX, child.wait()).await;
-    // Linux gives numbers of processes in a circle, so this one is nobody else's yet.
+    // Linux allocates pids cyclically, so this one has not been reused yet.
     let _ = kill_process_group(group, Signal::KILL);
     let _ = child.wait().await;
 }
 
-/// Logs each line that may be seen, and keeps the last one. Without a name for the log, it keeps the first lines.
+/// Logs each line of output unless it is secret, and keeps the last one. Without a `name`, keeps
+/// the first lines instead and logs nothing.
 async fn print(
     name: Option<String>,
     output: pipe::Receiver,

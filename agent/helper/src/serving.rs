@@ -1,4 +1,4 @@
-//! The process of root that does what is listed.
+//! The helper's server: the root process that executes allowlisted requests.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,31 +31,34 @@ use super::running::{self, Command, With, run};
 use super::writing::Draft;
 use super::{deploying, listening, webroot};
 
-/// After how long without a request the process ends, where systemd starts it again for the next one.
+/// Idle time after which a socket-activated process exits. systemd starts it again for the next
+/// request.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// How long a request may take to arrive.
+/// Timeout for reading a request.
 const ARRIVAL_MAX: Duration = Duration::from_secs(10);
 
-/// How many requests are under way at once; more wait. It is as many as an agent has consumers.
+/// Maximum number of concurrent requests; further ones wait. Equal to the maximum number of
+/// consumers in an agent.
 const AT_ONCE: usize = 512;
 
-/// How long a request waits for an earlier one on the same storage. The kernel may hold that one for ever.
+/// Timeout for an earlier request on the same storage to finish. That request may be blocked in the
+/// kernel forever.
 const STORAGE_TURN_MAX: Duration = Duration::from_secs(60);
 
-/// How the process is started.
+/// Startup options of the helper.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The file that lists what is allowed.
+    /// Path of the allowlist.
     pub file: PathBuf,
-    /// Where it listens. Without it systemd has to give it a listening socket as its standard input.
+    /// The socket to listen on. If `None`, systemd must pass a listening socket as standard input.
     pub socket: Option<PathBuf>,
 }
 
-/// Does what the agent asks for, as far as it is listed.
+/// Serves the agent's requests, as far as the allowlist permits them.
 ///
 /// # Errors
-/// It cannot listen.
+/// If the helper cannot listen.
 pub fn serve(options: Options) -> anyhow::Result<()> {
     let (listener, idle) = match &options.socket {
         Some(socket) => (bind(socket)?, None),
@@ -81,7 +84,8 @@ pub fn serve(options: Options) -> anyhow::Result<()> {
                     warn!("no request can be taken: {error}");
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
-                // A request that comes now stays in the socket, and systemd starts the next process for it.
+                // A request that arrives now stays queued on the socket, and systemd starts a new
+                // process for it.
                 Err(_) if under_way.is_empty() => return Ok(()),
                 Err(_) => {}
             }
@@ -89,7 +93,7 @@ pub fn serve(options: Options) -> anyhow::Result<()> {
     })
 }
 
-/// The socket that systemd listens on.
+/// Returns the listening socket that systemd passed as standard input.
 fn given() -> anyhow::Result<Listener> {
     let stdin = io::stdin();
     if !rustix::net::sockopt::socket_acceptconn(stdin.as_fd()).unwrap_or(false) {
@@ -101,7 +105,7 @@ fn given() -> anyhow::Result<Listener> {
     Ok(stdin.as_fd().try_clone_to_owned()?.into())
 }
 
-/// Listens on a socket of its own. It belongs to whom its folder belongs to.
+/// Binds a socket and gives it the same owner as its directory.
 fn bind(socket: &Path) -> anyhow::Result<Listener> {
     let listens = || format!("cannot listen on {}", socket.display());
     match fs::remove_file(socket) {
@@ -110,7 +114,8 @@ fn bind(socket: &Path) -> anyhow::Result<Listener> {
         }
         _ => {}
     }
-    // Its mode is right from the start, and no name is looked up twice that may lead elsewhere then.
+    // Use the umask, so that the mode is correct from the start and no second path lookup can be
+    // redirected.
     let mask = umask(Mode::from_raw_mode(0o177));
     let listener = Listener::bind(socket);
     umask(mask);
@@ -121,11 +126,12 @@ fn bind(socket: &Path) -> anyhow::Result<Listener> {
     Ok(listener)
 }
 
-/// What all requests share.
+/// State shared by all requests.
 #[derive(Debug)]
 pub(super) struct Work {
     file: PathBuf,
-    /// Who writes in a folder, or runs a command that was asked for: one at a time for each of them.
+    /// One lock per directory, command or other resource, which serializes the requests that use
+    /// it.
     turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
@@ -134,7 +140,7 @@ impl Work {
         Arc::new(Self { file, turns: Mutex::default() })
     }
 
-    /// Answers one request.
+    /// Handles one connection, which carries one request.
     pub(super) async fn answer(self: Arc<Self>, mut stream: UnixStream) {
         let outcome = match read(&mut stream).await {
             Ok(Request::Guests { source, place }) => {
@@ -146,7 +152,7 @@ impl Work {
                         })
                         .await;
                     }
-                    // The agent shows this, and asks again and again, so it is not logged.
+                    // Not logged, because the agent displays this error and keeps retrying.
                     Err(why) => Ok(Answer::Failed(why)),
                 }
             }
@@ -157,7 +163,7 @@ impl Work {
             outcome.inspect_err(|why| warn!("not done: {why}")).unwrap_or_else(Answer::Failed);
         let mut line = serde_json::to_vec(&answer).unwrap_or_default();
         line.push(b'\n');
-        // An agent that was restarted meanwhile asks again.
+        // If the agent has restarted in the meantime, it repeats the request.
         let _ = stream.write_all(&line).await;
     }
 
@@ -220,7 +226,7 @@ impl Work {
                         let _turn = self.storage_turn(&gone.path, stream).await?;
                         gone.take_away().await
                     };
-                    // One that is in use does not hold up the others.
+                    // A busy mount must not block the others.
                     outcome = outcome.and(taking.await.map(|()| true));
                 }
                 outcome?
@@ -244,7 +250,8 @@ impl Work {
             }
             Request::Dns(change) => {
                 let hook = allowed.hook(&change.hook)?;
-                // Many hooks read a whole record or zone and write it back, so two at once would lose a value.
+                // Many hooks read and rewrite a whole record or zone, so concurrent calls would
+                // lose a value.
                 let _turn = self.turn(format!("dns {}", change.hook)).await;
                 if change.is_added && has_hung_up(stream) {
                     return Err(format!("dns.{}: the agent that asked is gone", change.hook));
@@ -262,7 +269,7 @@ impl Work {
         Ok(Answer::Done { changed })
     }
 
-    /// An engine, if the file lists it now.
+    /// Returns an engine if the current allowlist permits this access.
     async fn engine(
         &self,
         wish: Wish,
@@ -275,7 +282,7 @@ impl Work {
         site.await.map_err(|error| error.to_string())?
     }
 
-    /// Makes a file say something, if the command that judges it agrees. Answers with whether it was another one.
+    /// Writes a file, provided that its check command accepts it. Returns whether the file changed.
     async fn write(
         &self,
         allowed: &Allowed,
@@ -289,7 +296,7 @@ impl Work {
             .transpose()?;
         let has_secrets = file.has_secrets;
         let (draft, _turn) = self.draft(allowed, file).await?;
-        // A process that was killed may have left a new file in its place that was not judged yet.
+        // A killed process may have left a file in place that was not validated yet.
         on_disk(&draft, Draft::bring_back).await?;
         if has_hung_up(stream) {
             return Err(format!("{}: the agent that asked is gone", draft.path().display()));
@@ -326,7 +333,7 @@ impl Work {
         Ok(true)
     }
 
-    /// A file with its place, for as long as nobody else writes in its folder.
+    /// Validates a file request and returns its draft, together with the lock on its directory.
     async fn draft(&self, allowed: &Allowed, file: NewFile) -> Result<(Arc<Draft>, Turn), String> {
         let folder = allowed.folder(&file.path, file.has_secrets)?.path.clone();
         check_plain(&file.path)?;
@@ -358,7 +365,7 @@ impl Work {
         }
     }
 
-    /// Waits until nobody else has this turn.
+    /// Acquires the lock with this key.
     async fn turn(&self, of: String) -> Turn {
         let turn = self
             .turns
@@ -373,12 +380,12 @@ impl Work {
 
 type Turn = OwnedMutexGuard<()>;
 
-/// Whether the agent does not wait for the answer any more: then another one may ask for the same.
+/// Returns whether the agent has disconnected. A restarted agent may then send the same request.
 fn has_hung_up(stream: &UnixStream) -> bool {
     matches!(stream.try_read(&mut [0]), Ok(0))
 }
 
-/// Refuses a path that could not be a part of a command line or of the log.
+/// Rejects a path with characters that are unsafe in a command line or in the log.
 fn check_plain(path: &Path) -> Result<(), String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@:".contains(c);
     if !path.to_str().is_some_and(|path| path.chars().all(is_plain)) {
@@ -388,12 +395,12 @@ fn check_plain(path: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a command judges a new file before that takes its place.
+/// Returns whether a check command validates the new file before it is installed.
 fn judges_beforehand(command: &Command) -> bool {
     command.run.iter().any(|word| word.contains(running::FILE))
 }
 
-/// Takes a step where nothing else waits for the disk.
+/// Runs a step of a draft on a blocking thread.
 async fn on_disk<T: Send + 'static>(
     draft: &Arc<Draft>,
     step: fn(&Draft) -> io::Result<T>,
@@ -402,7 +409,7 @@ async fn on_disk<T: Send + 'static>(
     at_place(draft.path(), move || step(&own)).await
 }
 
-/// As [`on_disk`], for any step. Its error names the place.
+/// Like [`on_disk`], for any step. Prefixes errors with the path.
 async fn at_place<T: Send + 'static>(
     place: &Path,
     step: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -411,7 +418,7 @@ async fn at_place<T: Send + 'static>(
     done.map_err(|error| format!("{}: {error}", place.display()))
 }
 
-/// Reads a request of somebody who may ask: root, or the user to whom the socket belongs.
+/// Reads a request from an authorized caller: root, or the owner of the socket.
 async fn read(stream: &mut UnixStream) -> Result<Request, String> {
     let caller = stream.peer_cred().map_err(|error| error.to_string())?.uid();
     let own = rustix::process::geteuid().as_raw();

@@ -1,4 +1,4 @@
-//! Answers to http-01, as files that a web server of the host serves.
+//! Publishes http-01 challenge responses as files for a web server on the host.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,20 +10,21 @@ use tracing::info;
 use super::folders;
 use super::writing::Draft;
 
-/// Where the answers lie in a webroot (RFC 8555, section 8.3).
+/// Directory of the challenge responses within a webroot (RFC 8555, section 8.3).
 const CHALLENGES: &str = ".well-known/acme-challenge";
 
-/// The table `[webroot]`.
+/// The `[webroot]` table of the allowlist.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Webroots {
     pub(super) folders: Vec<PathBuf>,
 }
 
-/// Writes the answer to a token, or without a text removes it. Answers with whether anything changed.
+/// Writes the response for a token, or removes it if `text` is `None`. Returns whether anything
+/// changed.
 ///
 /// # Errors
-/// The token or the text is unfit, a link is in the way, or the folder is full.
+/// If the token or the text is invalid, the path contains a symlink, or the directory is full.
 pub(super) fn publish(root: &Path, token: &str, text: Option<String>) -> io::Result<bool> {
     check_webroot_file(token, text.as_deref()).map_err(io::Error::other)?;
     let folder = match folders::descend(folders::find(root)?, Path::new(CHALLENGES), text.is_some())
@@ -45,7 +46,8 @@ pub(super) fn publish(root: &Path, token: &str, text: Option<String>) -> io::Res
     if !draft.differs()? {
         return Ok(false);
     }
-    // The listing fails for a crowded folder, so the agent cannot fill the disk with answers.
+    // Listing fails if the directory has too many entries, so the agent cannot fill the disk with
+    // responses.
     folders::names(&folder)?;
     draft.prepare()?;
     draft.take()?;

@@ -1,4 +1,5 @@
-//! Files in listed folders. A file takes its place as a whole, and no link is followed below the listed folder.
+//! Writes files in allowlisted directories. Files are replaced atomically, and no symlink is
+//! followed below the allowlisted directory.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, Permissions};
@@ -14,17 +15,18 @@ use rustix::io::Errno;
 
 use super::folders;
 
-/// A file as it is to be, with its place. The place stays the same, whatever happens to the names above it.
+/// A file to be written, with an open descriptor of its directory. Renaming the directories above
+/// it does not change the destination.
 #[derive(Debug)]
 pub(super) struct Draft {
     file: NewFile,
     owner: Owner,
     folder: OwnedFd,
-    /// The name of the file in the folder.
+    /// The file's name within the directory.
     name: OsString,
 }
 
-/// The owner of a file, by numbers.
+/// The numeric user and group ids of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Owner {
     user: u32,
@@ -32,7 +34,7 @@ struct Owner {
 }
 
 impl Owner {
-    /// The owner that a file is to have. It is an error if this host has no such user or group.
+    /// Resolves the requested owner of a file. Fails if this host has no such user or group.
     fn of(file: &NewFile) -> io::Result<Self> {
         let missing =
             |what: &str, name: &str| io::Error::other(format!("this node has no {what} {name}"));
@@ -55,11 +57,12 @@ impl Owner {
 }
 
 impl Draft {
-    /// Finds the place of a file below a listed folder, and makes the folders between them.
+    /// Opens the parent directory of a file below an allowlisted directory, creating intermediate
+    /// directories.
     ///
     /// # Errors
-    /// The listed folder is not there, a link or something else is in the way, or this host does not have the
-    /// owner.
+    /// If the allowlisted directory is missing, a path component is not a directory, or the owner
+    /// does not exist on this host.
     pub(super) fn new(listed: &Path, file: NewFile) -> io::Result<Self> {
         let owner = Owner::of(&file)?;
         let below = file.path.strip_prefix(listed).map_err(io::Error::other)?.to_owned();
@@ -69,20 +72,21 @@ impl Draft {
         Ok(Self { file, owner, folder, name: name.to_owned() })
     }
 
-    /// A file in an open folder, under the last name of its path.
+    /// Creates a draft in an open directory, using the last component of the file's path.
     ///
     /// # Errors
-    /// This host does not have the owner.
+    /// If the owner does not exist on this host.
     pub(super) fn within(folder: &OwnedFd, file: NewFile) -> io::Result<Self> {
         let name = file.path.file_name().ok_or_else(|| io::Error::other("it is no plain path"))?;
         let (name, owner) = (name.to_owned(), Owner::of(&file)?);
         Ok(Self { file, owner, folder: folder.try_clone()?, name })
     }
 
-    /// A file of others with another text, and else as it is. One that is not there counts as empty.
+    /// Creates a draft that edits the text of an existing file and preserves its owner and mode. A
+    /// missing file is treated as empty.
     ///
     /// # Errors
-    /// It is no plain file of text.
+    /// If it is not a regular text file.
     pub(super) fn changed(
         path: &Path,
         change: impl FnOnce(&str) -> io::Result<String>,
@@ -101,20 +105,20 @@ impl Draft {
         Ok(draft)
     }
 
-    /// Where the file is to be.
+    /// Returns the destination path.
     pub(super) fn path(&self) -> &Path {
         &self.file.path
     }
 
-    /// Where the new file is, while it does not have its place yet.
+    /// Returns the temporary path of the new file before it is installed.
     pub(super) fn candidate(&self) -> PathBuf {
         self.file.path.with_file_name(self.beside("new"))
     }
 
-    /// Whether the file at its place is another one, or there is none.
+    /// Returns whether the destination is missing or differs in content, owner or mode.
     ///
     /// # Errors
-    /// It cannot be read, or is no plain file.
+    /// If it cannot be read, or is not a regular file.
     pub(super) fn differs(&self) -> io::Result<bool> {
         let Self { file, owner, .. } = self;
         let Some(found) = self.found()? else { return Ok(true) };
@@ -130,7 +134,7 @@ impl Draft {
         Ok(text != file.text.as_bytes())
     }
 
-    /// The file at its place; `None` where there is none. It is an error if that is no plain file.
+    /// Opens the existing destination file, if any. Fails if it is not a regular file.
     fn found(&self) -> io::Result<Option<File>> {
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let found = match openat(&self.folder, &self.name, flags, Mode::empty()) {
@@ -147,16 +151,16 @@ impl Draft {
         }
     }
 
-    /// Writes the new file beside its place.
+    /// Writes the new file under its temporary name.
     ///
     /// # Errors
-    /// The disk does not take it.
+    /// If the write fails.
     pub(super) fn prepare(&self) -> io::Result<()> {
         self.discard()?;
         self.write_as(&self.beside("new"))
     }
 
-    /// Writes the file right at its place, in a new folder that nobody reads yet.
+    /// Writes the file directly to its destination. For a new directory that has no readers yet.
     pub(super) fn create(&self) -> io::Result<()> {
         self.write_as(&self.name)
     }
@@ -172,23 +176,23 @@ impl Draft {
         new.sync_all()
     }
 
-    /// Takes the new file away again.
+    /// Removes the temporary file.
     pub(super) fn discard(&self) -> io::Result<()> {
         self.unlink(&self.beside("new"))
     }
 
-    /// Gives the new file its place.
+    /// Renames the temporary file to the destination.
     pub(super) fn take(&self) -> io::Result<()> {
         renameat(&self.folder, self.beside("new"), &self.folder, &self.name)?;
         Ok(fsync(&self.folder)?)
     }
 
-    /// Keeps the file that has the place now, so that [`bring_back`](Self::bring_back) finds it.
+    /// Keeps a backup link to the current file for [`bring_back`](Self::bring_back).
     pub(super) fn keep_last(&self) -> io::Result<()> {
         let last = self.beside("last");
         match linkat(&self.folder, &self.name, &self.folder, &last, AtFlags::empty()) {
             Err(Errno::NOENT) => {
-                // That there was none is told by a file that nobody may read.
+                // An empty file with mode 0 records that there was no previous file.
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
                 openat(&self.folder, &last, flags, Mode::empty())?;
                 Ok(())
@@ -197,7 +201,7 @@ impl Draft {
         }
     }
 
-    /// Gives the place back to the file that was kept, if one was.
+    /// Restores the previous file from its backup link, if there is one.
     pub(super) fn bring_back(&self) -> io::Result<()> {
         let last = self.beside("last");
         let found = match statat(&self.folder, &last, AtFlags::SYMLINK_NOFOLLOW) {
@@ -211,18 +215,19 @@ impl Draft {
             self.unlink(&last)?;
         } else {
             renameat(&self.folder, &last, &self.folder, &self.name)?;
-            // Where both names are of one file, the system leaves both.
+            // If both names link to the same file, `rename` leaves both in place.
             self.unlink(&last)?;
         }
         Ok(fsync(&self.folder)?)
     }
 
-    /// Keeps the last file no longer.
+    /// Removes the backup link.
     pub(super) fn forget_last(&self) -> io::Result<()> {
         self.unlink(&self.beside("last"))
     }
 
-    /// A name beside the file that is no other file's; most programs that read a folder pass over it.
+    /// Returns a reserved hidden name next to the file. Most programs that scan a directory skip
+    /// it.
     fn beside(&self, what: &str) -> OsString {
         let mut name = OsString::from(".");
         name.push(&self.name);

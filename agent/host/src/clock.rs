@@ -1,49 +1,51 @@
-//! The present, measured for the rules: nowhere else does the agent read the wall clock for them.
+//! The time source of the sans-IO core. The agent reads the wall clock for the core only here.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use peerage_types::time::Now;
 use tokio::time::Instant;
 
-/// Measures time since its own making, on tokio's clock, so that a simulation can hold it.
+/// A clock that measures time since its creation on tokio's clock, so that a simulation can control
+/// it.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
     start: Instant,
     wall: Wall,
 }
 
-/// Where the time of day comes from.
+/// The source of wall-clock time.
 #[derive(Debug, Clone, Copy)]
 enum Wall {
     /// The host's clock, which may be set while the agent runs.
     Host,
-    /// What the time of day was, in milliseconds since 1970, when the clock was made.
+    /// Simulated: the wall time at the clock's creation, in milliseconds since 1970.
     Since(u64),
 }
 
 impl Clock {
-    /// A clock that starts now, on a host that knows the time of day.
+    /// Starts a clock that uses the host's wall time.
     pub fn start() -> Self {
         Self { start: Instant::now(), wall: Wall::Host }
     }
 
-    /// A clock that starts now, when the time of day is `wall_ms`, in milliseconds since 1970. From
-    /// here on both its times go as tokio's clock goes: what a simulated host has.
+    /// Starts a simulated clock at `wall_ms`, in milliseconds since 1970. Both its monotonic and
+    /// wall time then follow tokio's clock.
     pub fn start_at(wall_ms: u64) -> Self {
         Self { start: Instant::now(), wall: Wall::Since(wall_ms) }
     }
 
-    /// Whether this is the clock of a simulated host, which shares its thread with all others.
+    /// Returns whether this is the clock of a simulated host, which shares its thread with all
+    /// others.
     pub fn is_simulated(&self) -> bool {
         matches!(self.wall, Wall::Since(_))
     }
 
-    /// The zero of this clock's monotonic time.
+    /// Returns the origin of this clock's monotonic time.
     pub fn zero(&self) -> Instant {
         self.start
     }
 
-    /// The present.
+    /// Returns the current monotonic and wall time.
     pub fn now(&self) -> Now {
         let mono = self.start.elapsed();
         let wall_ms = match self.wall {
@@ -60,8 +62,8 @@ impl Clock {
 /// The last millisecond of the year 9999, the last year that RFC 3339 can write.
 const RFC3339_MS_MAX: u64 = 253_402_300_799_999;
 
-/// A time for people and programs: RFC 3339 in UTC, to the millisecond. Every number is accepted,
-/// since another node may have sent it; one past the year 9999 is shown as the end of that year.
+/// Formats a time as RFC 3339 in UTC, with millisecond precision. Accepts any value, since it may
+/// come from another node; times after the year 9999 are clamped.
 pub fn rfc3339(wall_ms: u64) -> String {
     let time = UNIX_EPOCH + std::time::Duration::from_millis(wall_ms.min(RFC3339_MS_MAX));
     humantime::format_rfc3339_millis(time).to_string()
@@ -79,8 +81,7 @@ mod tests {
         assert_eq!((now.wall_ms, now.mono.as_millis()), (1_234, 234));
     }
 
-    /// A host with a wrong clock signed a change with such a time, and the change brought down
-    /// every program that showed it.
+    /// A change signed by a host with a wrong clock must not crash the programs that display it.
     #[test]
     fn any_number_of_milliseconds_is_shown() {
         assert_eq!(rfc3339(0), "1970-01-01T00:00:00.000Z");

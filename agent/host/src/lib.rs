@@ -1,6 +1,5 @@
-//! This machine: its clock, its identity, its configuration, its log and its network interfaces. What
-//! this crate promises: the rest of the agent gets each of these from here, so that a test can hand in
-//! another.
+//! Access to the host: its clock, identity, configuration, log and network interfaces. The rest of
+//! the agent gets these only from this crate, so that tests can substitute them.
 
 pub mod clock;
 pub mod config;

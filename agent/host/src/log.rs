@@ -1,6 +1,6 @@
-//! Where the log goes: to stderr, for people or for the journal. The journal is given each message
-//! with its fields as one line of text, since `journalctl` shows no other field, and is told how
-//! grave it is in the way of sd-daemon(3).
+//! Logging to stderr, formatted for a terminal or for the systemd journal. For the journal, each
+//! event and its fields form one line, since `journalctl` hides other fields, with an sd-daemon(3)
+//! priority prefix.
 
 mod aliases;
 
@@ -16,27 +16,27 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 
-/// The filter of the log, which can be changed while the agent runs.
+/// A handle for changing the log filter at runtime.
 #[derive(Debug, Clone)]
 pub struct Filter(reload::Handle<Targets, Registry>);
 
 impl Filter {
-    /// Logs from now on what this filter lets through.
+    /// Replaces the log filter.
     ///
     /// # Errors
-    /// The filter makes no sense; the filter before stays.
+    /// The filter is invalid; the previous one stays in effect.
     pub fn change(&self, filter: &str) -> Result<(), FilterError> {
         let targets = targets(filter)?;
-        // The reload fails only where the log has ended, with the process.
+        // Reloading fails only if the subscriber is gone, at process exit.
         let _ = self.0.reload(targets);
         Ok(())
     }
 }
 
-/// Begins to log what the filter lets through: `info`, or `warn,peerage=debug`. To be called once.
+/// Initializes logging with a filter such as `info` or `warn,peerage=debug`. Call it once.
 ///
 /// # Errors
-/// The filter makes no sense.
+/// The filter is invalid.
 pub fn begin(filter: &str) -> Result<Filter, FilterError> {
     let (targets, handle) = reload::Layer::new(targets(filter)?);
     let registry = tracing_subscriber::registry().with(targets);
@@ -50,19 +50,19 @@ pub fn begin(filter: &str) -> Result<Filter, FilterError> {
     Ok(Filter(handle))
 }
 
-/// Why a filter makes no sense.
+/// Why a log filter is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum FilterError {
     /// A part of the filter cannot be parsed.
     #[error(transparent)]
     Malformed(#[from] ParseError),
-    /// A word that is no level. Taken as the name of a part of the program, it would silence all
-    /// other parts.
+    /// A bare word that is not a level. Parsed as a module name, it would silence all other
+    /// modules.
     #[error("{0:?} is no level")]
     NoLevel(String),
 }
 
-/// Reads a filter.
+/// Parses a log filter.
 fn targets(filter: &str) -> Result<Targets, FilterError> {
     let is_level = |word: &str| word.is_empty() || word.parse::<LevelFilter>().is_ok();
     let words = filter.split(',').map(str::trim).filter(|part| !part.contains('='));
@@ -74,22 +74,22 @@ fn targets(filter: &str) -> Result<Targets, FilterError> {
     Ok(aliases::expand(filter).parse()?)
 }
 
-/// Whether stderr leads to systemd's journal.
+/// Whether stderr is connected to the systemd journal.
 pub fn to_journal() -> bool {
-    // systemd tells which file it is: the variable alone may be inherited by a process whose
-    // stderr goes elsewhere.
+    // Compare device and inode: the variable may be inherited by a process whose stderr was
+    // redirected.
     let told = std::env::var("JOURNAL_STREAM").ok();
     let is = rustix::fs::fstat(io::stderr()).ok();
     told.zip(is).is_some_and(|(told, is)| told == format!("{}:{}", is.st_dev, is.st_ino))
 }
 
-/// Tells the journal why the agent ends, where there is no log yet, or no more.
+/// Writes a fatal error to the journal, for use when the logger is not running.
 pub fn last_words(words: impl Display) {
     eprintln!("<{}>{}", priority(&Level::ERROR), in_one_line(&words.to_string()));
 }
 
-/// A message as the journal takes it: its priority, its text, its fields. The journal adds the time
-/// and the unit by itself.
+/// Formats an event for the journal: priority, message and fields. The journal adds the timestamp
+/// and unit.
 struct JournalLine;
 
 impl<S, N> FormatEvent<S, N> for JournalLine
@@ -109,7 +109,7 @@ where
     }
 }
 
-/// The journal's priority of a level: debug is its lowest.
+/// Returns the syslog priority of a level. Trace maps to debug, the lowest priority.
 fn priority(level: &Level) -> u8 {
     match *level {
         Level::ERROR => 3,
@@ -119,7 +119,7 @@ fn priority(level: &Level) -> u8 {
     }
 }
 
-/// Joins a text into one line, since a line break would begin another message without a priority.
+/// Joins lines, since a line break would start a new journal entry without a priority.
 fn in_one_line(text: &str) -> String {
     text.split('\n').map(str::trim).collect::<Vec<_>>().join(" ")
 }
@@ -146,8 +146,7 @@ mod tests {
         );
     }
 
-    /// A misspelt level was once taken for the name of a part of the program, and nothing was
-    /// logged at all.
+    /// A misspelt level must not be parsed as a module name, which would silence the whole log.
     #[test]
     fn a_word_that_is_no_level_is_refused() {
         for right in ["info", "warn,peerage=debug", "peerage=debug, off", "DEBUG", ""] {
@@ -186,7 +185,7 @@ mod tests {
         assert_eq!(logged(|| warn!("first\n  second")), "<4>first second\n");
     }
 
-    /// What the journal gets while this runs.
+    /// Runs `run` and returns its journal output.
     fn logged(run: impl FnOnce()) -> String {
         let lines = Arc::new(Mutex::new(Vec::new()));
         let to = Sink(lines.clone());

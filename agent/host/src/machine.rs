@@ -1,4 +1,4 @@
-//! Which machine this is, for telling a copied disk from a host that was started anew.
+//! A machine fingerprint, used to distinguish a cloned disk from a restarted host.
 
 use peerage_types::id::DataCenterId;
 use ring::hmac;
@@ -6,17 +6,17 @@ use ring::hmac;
 /// Where systemd keeps the machine's id.
 const MACHINE_ID: &str = "/etc/machine-id";
 
-/// The hash covers this purpose and the Data Center's id, so that nobody recognises the same
-/// machine elsewhere.
+/// Domain separator. Hashed with the cluster id, so that the machine cannot be recognized in
+/// another cluster or application.
 const PURPOSE: &[u8] = b"peerage machine 1";
 
 /// How many bytes of the hash are used.
 const BYTES: usize = 16;
 
-/// A hash of this machine's id that says nothing of the id itself: an HMAC keyed by the id, over
-/// our purpose and the Data Center, as `sd_id128_get_machine_app_specific` makes its own
-/// (machine-id(5)). `None` where the machine has no id; then only the start of its agent tells it
-/// from another host.
+/// Returns a fingerprint that does not reveal the machine id: an HMAC of the domain separator and
+/// the cluster id, keyed by the machine id, like `sd_id128_get_machine_app_specific`
+/// (machine-id(5)). Returns `None` if the machine has no id; then only the agent's boot id
+/// distinguishes it from another host.
 pub fn machine(datacenter: DataCenterId) -> Option<[u8; BYTES]> {
     let text = std::fs::read_to_string(MACHINE_ID).ok()?;
     of_id(text.trim(), datacenter)

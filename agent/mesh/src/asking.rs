@@ -1,7 +1,7 @@
-//! Asks a peer a question, and looks at who answers at an address.
+//! Request/response calls to peers, and identity probes of an address.
 //!
-//! [`Mesh::ask`] and [`Mesh::look`] find out whether a node is there, and make no connection that
-//! counts. [`Mesh::dial_and_ask`] dials first where there is no connection.
+//! [`Mesh::ask`] and [`Mesh::look`] check whether a node is present and add no connection to the
+//! pool. [`Mesh::dial_and_ask`] dials first if necessary.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,26 +18,26 @@ use super::paths::dial::DialError;
 use super::wire::frames::{FrameError, OpenError, read_frame, write_frame};
 use super::wire::hello::say_hello;
 
-/// Why a question has no answer.
+/// Why a request got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AskError {
     /// There is no connection with the node, and none was made.
     #[error("not connected")]
     NotConnected,
-    /// The peer is there and does not answer this: it knows no such question, or has no room.
+    /// The peer is reachable but rejected the request: it does not know the kind, or is busy.
     #[error("the peer does not answer that: {0}")]
     Declined(StreamCode),
-    /// The connection failed, or the answer did not come in time.
+    /// The connection failed or the request timed out.
     #[error("no answer")]
     NoAnswer,
 }
 
 impl Mesh {
-    /// Asks a peer something over the connection that is there; tells what it answered, and how
-    /// long that took. An answer is at most [`StreamKind::frame_bytes_max`].
+    /// Sends a request over the existing connection. Returns the response, of at most
+    /// [`StreamKind::frame_bytes_max`], and the elapsed time.
     ///
     /// # Errors
-    /// [`AskError`]; after [`AskError::Declined`] the peer is known to be alive.
+    /// [`AskError`]; [`AskError::Declined`] proves that the peer is alive.
     pub async fn ask(
         &self,
         peer: NodeId,
@@ -55,7 +55,8 @@ impl Mesh {
         Ok((answer, asked.elapsed()))
     }
 
-    /// As [`Mesh::ask`], but dials first if there is no connection. The caller bounds the time.
+    /// Like [`Mesh::ask`], but dials first if there is no connection. The caller must apply a
+    /// timeout.
     ///
     /// # Errors
     /// [`AskError`].
@@ -69,22 +70,21 @@ impl Mesh {
         exchange(opened, kind, question).await
     }
 
-    /// Whether a peer that is connected answers within this time, whatever it says.
+    /// Returns whether a connected peer responds in time. A rejection counts as a response.
     pub async fn answers(&self, peer: NodeId, patience: Duration) -> bool {
         let asked = self.ask(peer, StreamKind::Clock, &[], patience).await;
         !matches!(asked, Err(AskError::NotConnected | AskError::NoAnswer))
     }
 
-    /// The path that the remote address of a connection stands for. A detour through another member
-    /// has a made-up address, which would tell a reader nothing.
+    /// Returns the path for a connection's remote address. A relayed connection has a synthetic
+    /// address that is meaningless on its own.
     pub fn path_of(&self, remote: SocketAddr) -> Path {
         self.pool.detours.path(remote)
     }
 
-    /// What the node that holds this key and answers at this address says of itself; `None` if no
-    /// such node answers within `patience`, or if it refuses this node. The connection is closed
-    /// again, and counts on neither side. With `beside`, another start that has the same key, the
-    /// answer has a word to it.
+    /// Fetches the hello of `peer` at `address` over a temporary connection that neither side adds
+    /// to its pool. Returns `None` if the node does not respond in time or rejects this node. If
+    /// `beside` names another boot with the same key, the hello includes a statement about it.
     pub async fn look(
         &self,
         peer: NodeId,
@@ -107,28 +107,29 @@ impl Mesh {
     }
 }
 
-/// Writes the answer to a question of [`Mesh::ask`] or [`Mesh::dial_and_ask`], and ends the stream.
+/// Writes the response to a request from [`Mesh::ask`] or [`Mesh::dial_and_ask`] and finishes the
+/// stream.
 ///
 /// # Errors
-/// What the stream says.
+/// A stream error.
 pub async fn write_answer(
     send: &mut SendStream,
     kind: StreamKind,
     answer: &[u8],
 ) -> Result<(), FrameError> {
     write_frame(send, answer, kind.frame_bytes_max()).await?;
-    // An error would only say that the stream has ended already.
+    // This fails only if the stream is already closed.
     let _ = send.finish();
     Ok(())
 }
 
-/// Writes the question as one frame, ends the stream, and reads the answer as one frame.
+/// Writes the request as one frame, finishes the stream and reads one response frame.
 async fn exchange(
     (mut send, mut recv): (SendStream, RecvStream),
     kind: StreamKind,
     question: &[u8],
 ) -> Result<Bytes, AskError> {
-    // If the peer declines, the write may fail first; the read then tells why.
+    // If the peer declines, the write may fail first; the read reports the reason.
     let _ = write_frame(&mut send, question, kind.frame_bytes_max()).await;
     let _ = send.finish();
     match read_frame(&mut recv, kind.frame_bytes_max()).await {

@@ -1,8 +1,8 @@
-//! The door gives places to callers that have not shown who they are. The rule is
+//! Limits concurrent unauthenticated connections, like sshd's `MaxStartups`. The policy is in
 //! `peerage_cluster::door`.
 //!
-//! Until a caller has shown who it is, by its hello or by an invitation, its place may be given to
-//! another.
+//! Until a caller authenticates with a hello or an invitation, it may be evicted from its slot in
+//! favour of another caller.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -14,38 +14,37 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Places for handshakes and hellos under way.
+/// Number of slots for handshakes and hellos in progress.
 const UNPROVEN_MAX: usize = 256;
 
-/// When this many places are taken, a caller must first show that it receives at the address it
-/// claims.
+/// Number of occupied slots from which callers must first validate their address (QUIC Retry).
 const UNPROVEN_TRUSTED_MAX: usize = 64;
 
-/// Places on the join protocol for callers that have not shown a valid invitation.
+/// Number of slots for join connections that have not yet presented a valid invitation.
 pub(super) const SILENT_JOINS_MAX: usize = 192;
 
-/// Places of joiners that have shown a valid invitation, and how many of them are served at once.
-/// Each of them is sent the whole replica.
+/// Number of slots for joiners with a valid invitation. At most [`SERVED_MAX`] of them are served
+/// concurrently, since each is sent the whole replica.
 const JOINS_MAX: usize = 128;
 const SERVED_MAX: usize = 16;
 
-/// How long a joiner may wait for its turn. It waits no longer, since it expects an answer in time,
-/// and asks again after a refusal.
+/// Maximum time that a joiner waits to be served. The joiner has its own timeout and retries after
+/// a refusal.
 const TURN_WITHIN: Duration = Duration::from_secs(10);
 
-/// The callers at the door.
+/// Tracks and limits unauthenticated connections.
 #[derive(Debug)]
 pub(super) struct Door {
     start: Instant,
     handshakes: Arc<Mutex<Handshakes>>,
     unproven: Arc<Waiting>,
-    /// For callers from addresses where members are reached. Strangers take none of these places.
+    /// Slots reserved for callers from member addresses.
     of_members: Arc<Waiting>,
     silent: Arc<Waiting>,
     joins: Arc<Joins>,
 }
 
-/// The places and turns of joiners that have shown a valid invitation.
+/// Queue slots and service permits for joiners with a valid invitation.
 #[derive(Debug)]
 struct Joins {
     places: Arc<Semaphore>,
@@ -67,7 +66,7 @@ impl Door {
         }
     }
 
-    /// Lets one more handshake begin; `None` where it is one too many.
+    /// Admits one more handshake. Returns `None` if a limit is reached.
     pub(super) fn enter(
         &self,
         address: IpAddr,
@@ -76,21 +75,21 @@ impl Door {
         let source = Source::from(address);
         let among = lock(&self.handshakes).begin(source, &is_members, self.start.elapsed())?;
         let open = Open { handshakes: self.handshakes.clone(), source, among: Some(among).into() };
-        // While there are many strangers, a place among them is soon given to another caller. So a
-        // caller from the address of a member first tries the places of members.
+        // During a flood the shared slots are evicted quickly, so a caller from a member's address
+        // tries the reserved slots first.
         let alone = if is_members() { self.of_members.take(source) } else { None };
         let place = alone.or_else(|| self.unproven.take(source))?;
         Some((place, Arc::new(open)))
     }
 
-    /// Whether a caller from this address must first show that it receives there.
+    /// Whether a caller from this address must first validate it with a QUIC Retry.
     pub(super) fn is_crowded(&self, address: IpAddr) -> bool {
         let taken = |waiting: &Waiting| waiting.lock().places.taken();
         taken(&self.unproven) + taken(&self.of_members) >= UNPROVEN_TRUSTED_MAX
             || lock(&self.handshakes).is_crowded(address.into())
     }
 
-    /// A place for a caller that asks to join; `None` if there are too many.
+    /// Takes a slot for a join connection. Returns `None` if there are too many.
     pub(super) fn enter_to_join(&self, address: IpAddr, open: Arc<Open>) -> Option<JoinDoor> {
         let place = self.silent.take(Source::from(address))?;
         Some(JoinDoor { place, joins: self.joins.clone(), open })
@@ -101,8 +100,8 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The connection of a caller that has not shown who it is. It counts as open until the caller has
-/// shown that, or until QUIC has forgotten the connection and drops this with its settings.
+/// Counts an unauthenticated connection as open until the caller authenticates, or until QUIC frees
+/// the connection and drops this guard with its config.
 #[derive(Debug)]
 pub(super) struct Open {
     handshakes: Arc<Mutex<Handshakes>>,
@@ -111,7 +110,7 @@ pub(super) struct Open {
 }
 
 impl Open {
-    /// The caller has shown who it is: its connection counts no longer.
+    /// Stops counting the connection, because the caller has authenticated.
     pub(super) fn prove(&self) {
         if let Some(among) = lock(&self.among).take() {
             lock(&self.handshakes).end(self.source, among);
@@ -125,8 +124,7 @@ impl Drop for Open {
     }
 }
 
-/// The callers that have a place. Each has a token that is cancelled when its place is given to
-/// another caller.
+/// A pool of slots. Each occupant has a token that is cancelled on eviction.
 #[derive(Debug)]
 struct Waiting(Mutex<Seats>);
 
@@ -157,7 +155,7 @@ impl Waiting {
     }
 }
 
-/// The place of a caller that has not shown who it is. It is free again when this is dropped.
+/// The slot of an unauthenticated caller. Released on drop.
 #[derive(Debug)]
 pub(super) struct Place {
     waiting: Arc<Waiting>,
@@ -166,8 +164,7 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// Runs `step` for the caller that holds the place. Answers `None` if the place is given to
-    /// another caller meanwhile.
+    /// Runs `step` while holding the slot. Returns `None` if the caller is evicted first.
     pub(super) async fn hold<T>(&self, step: impl Future<Output = T>) -> Option<T> {
         self.given_up.run_until_cancelled(step).await
     }
@@ -181,8 +178,8 @@ impl Drop for Place {
     }
 }
 
-/// The place of a joiner that has not shown a valid invitation yet. [`JoinDoor::proven`] takes it
-/// back and gives the joiner another place.
+/// The slot of a joiner that has not yet presented a valid invitation. [`JoinDoor::proven`]
+/// exchanges it for a slot that cannot be evicted.
 #[derive(Debug)]
 pub struct JoinDoor {
     place: Place,
@@ -190,7 +187,7 @@ pub struct JoinDoor {
     open: Arc<Open>,
 }
 
-/// The place of a joiner that is let in, until this is dropped.
+/// The permit to serve an authenticated joiner. Released on drop.
 #[derive(Debug)]
 pub struct JoinTurn {
     _place: OwnedSemaphorePermit,
@@ -198,13 +195,14 @@ pub struct JoinTurn {
 }
 
 impl JoinDoor {
-    /// Is cancelled when the place is given to another before the invitation proves good.
+    /// Returns a token that is cancelled if the joiner is evicted before its invitation is
+    /// verified.
     pub(super) fn given_up(&self) -> CancellationToken {
         self.place.given_up.clone()
     }
 
-    /// The joiner has shown a valid invitation. It gets a place that no stranger takes, and waits
-    /// for its turn. `None` if all such places are taken, or if its turn does not come in time.
+    /// Moves a joiner with a valid invitation to a reserved slot and waits for its turn. Returns
+    /// `None` if all such slots are taken or the wait times out.
     pub async fn proven(self) -> Option<JoinTurn> {
         let Self { place, joins, open } = self;
         open.prove();
@@ -225,8 +223,7 @@ mod tests {
         IpAddr::from([10, 0, 0, n])
     }
 
-    /// Before this rule, one address could take half of all places, and two addresses could take
-    /// all, so that nobody else came in.
+    /// One or two addresses must not be able to lock everybody else out by taking all slots.
     #[tokio::test]
     async fn a_source_that_holds_all_places_gives_way_to_another() {
         let door = Door::new();
@@ -245,8 +242,8 @@ mod tests {
         assert!(door.unproven.lock().ends.is_empty());
     }
 
-    /// An agent had grown by 58 MB, because connections that were closed, but not yet forgotten by
-    /// QUIC, did not count.
+    /// Closed connections use memory until QUIC frees them. Not counting them let an agent grow by
+    /// 58 MB.
     #[tokio::test]
     async fn a_connection_counts_until_its_caller_is_proven_or_quic_has_forgotten_it() {
         let door = Door::new();
@@ -262,7 +259,7 @@ mod tests {
         assert!(enter().is_some());
     }
 
-    /// A /56 of IPv6 has as many networks of 64 bits as there are places.
+    /// An IPv6 /56 contains as many /64 networks as there are slots.
     #[tokio::test]
     async fn where_strangers_of_many_sources_hold_all_places_others_come_in() {
         let door = Door::new();
@@ -279,9 +276,8 @@ mod tests {
         assert_eq!(door.unproven.lock().places.taken(), 0);
     }
 
-    /// The place of a member was among those that newcomers take away. At 500 handshakes a second,
-    /// each place was given to another caller within half a second, and a member that had just
-    /// started was sent away.
+    /// At 500 handshakes per second every shared slot is evicted within half a second, so members
+    /// need reserved slots.
     #[tokio::test]
     async fn strangers_of_many_sources_take_no_place_of_a_member() {
         let door = Door::new();
@@ -315,7 +311,7 @@ mod tests {
         assert_eq!(door.silent.lock().places.taken(), 0);
         assert_eq!(door.joins.turns.available_permits(), 0);
         assert!(silent(2).unwrap().proven().await.is_none());
-        // Those who had to wait get their turn, one after the other.
+        // The queued joiners are served one after another.
         for one in waiting {
             assert!(one.await.unwrap().is_some());
         }

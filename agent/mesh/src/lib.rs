@@ -1,17 +1,16 @@
-//! The QUIC mesh: authenticated connections with the members of the Data Center, over one UDP port.
+//! The QUIC mesh: authenticated connections to the cluster's members over one UDP port.
 //!
-//! What it promises: both ends of a connection have proved their keys, and the [`Gate`] of each end
-//! has let the other in. There is at most one connection that counts with each member. It is
-//! dialled when it is first needed, forgotten after [`IDLE_TIMEOUT`] of silence, and wakes no task
-//! while it is idle. All that is sent waits in bounded queues, and no peer can hold up what is sent
-//! to another. When packets on a path are not answered, the connection moves to another path within
-//! two seconds: to another address of the peer, or to a detour through a member that reaches both.
-//! When a better path answers again, the connection moves back.
+//! Guarantees: both ends of a connection have proved their keys, and each end's [`Gate`] has
+//! accepted the other. There is at most one active connection per member. It is dialled on demand,
+//! dropped after [`IDLE_TIMEOUT`] of silence, and wakes no task while idle. All outgoing data goes
+//! through bounded queues, and a slow peer cannot block traffic to another. If packets on a path go
+//! unacknowledged, the connection fails over within two seconds, to another address of the peer or
+//! to a relay through a member that reaches both ends. It moves back when a better path recovers.
 //!
-//! The rooms, each of which knows only those before it: `door` limits the places for callers that
-//! have not shown who they are; `wire` is the socket, real or simulated ([`Underlay`]), with QUIC,
-//! TLS and the hello; `paths` are the ways to a node; `peer` is one connection; `pool` owns all
-//! connections, and carries out what [`peerage_cluster::mesh`] decides.
+//! The modules, each depending only on earlier ones: `preauth` limits unauthenticated connections;
+//! `wire` is the real or simulated ([`Underlay`]) socket with QUIC, TLS and the hello; `paths`
+//! holds the candidate paths to a node; `peer` is one connection; `pool` owns all connections and
+//! executes the decisions of [`peerage_cluster::mesh`].
 
 mod asking;
 mod door;
@@ -62,24 +61,24 @@ use pool::{Pool, accept, refusing, relay};
 use wire::endpoint;
 use wire::tls::Identity;
 
-/// Events that a listener may be behind before it misses the oldest.
+/// Capacity of the event channel. A subscriber that lags further misses the oldest events.
 const EVENTS_MAX: usize = 1024;
 
-/// How long [`Mesh::shutdown`] waits for the closes to be sent.
+/// Timeout for sending the close frames in [`Mesh::shutdown`].
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A handle of the mesh; clones share it. The mesh runs until [`Mesh::shutdown`].
+/// A cloneable handle to the mesh. The mesh runs until [`Mesh::shutdown`].
 #[derive(Clone)]
 pub struct Mesh {
     pool: Arc<Pool>,
 }
 
 impl Mesh {
-    /// Starts the mesh: it accepts at once, and dials when something is sent. Needs tokio's
+    /// Starts the mesh. It accepts connections immediately and dials on demand. Needs a tokio
     /// runtime.
     ///
     /// # Errors
-    /// What the socket says.
+    /// A socket error.
     pub fn start(
         keypair: &Keypair,
         underlay: Underlay,
@@ -113,39 +112,36 @@ impl Mesh {
         Ok(Self { pool })
     }
 
-    /// Where the mesh listens.
+    /// Returns the address that the mesh listens on.
     ///
     /// # Errors
-    /// What the socket says.
+    /// A socket error.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
         self.pool.dialler.endpoint.local_addr()
     }
 
-    /// Returns once there is a connection with the node. Without one, this dials at once, even
-    /// while the node rests after a failure.
+    /// Waits for a connection to the node. If there is none, dials immediately, ignoring any
+    /// backoff.
     ///
     /// # Errors
-    /// [`DialError`]. A dial that failed is reported as [`Event::Unreachable`] as well, and the
-    /// node rests.
+    /// [`DialError`]. A failed dial also emits [`Event::Unreachable`] and starts a backoff.
     pub async fn connect(&self, peer: NodeId) -> Result<(), DialError> {
         self.pool.reach(peer, true).await.map(|_| ())
     }
 
-    /// Begins to dial a node that is not connected, and does not wait for the dial. A node that
-    /// rests after a failure is not dialled.
+    /// Starts dialling the node in the background, unless it is connected or in backoff.
     pub fn seek(&self, peer: NodeId) {
         self.pool.seek(peer);
     }
 
-    /// Sends a datagram, which may be lost. Without a connection this dials the node, and the
-    /// datagram waits for the dial in a short queue. While the node rests after a failure, the
-    /// datagram is dropped and counted.
+    /// Sends an unreliable datagram. Without a connection, dials the node and buffers the datagram
+    /// in a short queue. During a backoff the datagram is dropped and counted.
     pub fn send_datagram(&self, peer: NodeId, bytes: Bytes) {
         self.pool.send(peer, Outgoing::Datagram(bytes));
     }
 
-    /// As [`Mesh::send_datagram`], but the mesh does not look for the peer's confirmation, and so
-    /// wakes no task. The caller looks at [`Mesh::confirmations`].
+    /// Like [`Mesh::send_datagram`], but does not monitor for an ACK and so wakes no task. The
+    /// caller checks [`Mesh::confirmations`] instead.
     pub fn send_unwatched(&self, peer: NodeId, bytes: Bytes) {
         match self.pool.peer(peer) {
             Some(peer) => peer.send_datagram(bytes),
@@ -153,36 +149,39 @@ impl Mesh {
         }
     }
 
-    /// How often a peer has confirmed packets on its present connection, and the round trip to it.
+    /// Returns the number of ACKs received on the current connection to a peer, and its round-trip
+    /// time.
     pub fn confirmations(&self, peer: NodeId) -> Option<(u64, Duration)> {
         self.pool.peer(peer).map(|peer| (peer.watch.answers(), peer.connection.rtt()))
     }
 
-    /// Sends a message on a stream of its own, at most [`StreamKind::frame_bytes_max`]. It arrives
-    /// whole or not at all; it is dropped and counted where the peer is slow or out of reach.
+    /// Sends a message of at most [`StreamKind::frame_bytes_max`] on its own stream. It arrives
+    /// whole or not at all, and is dropped and counted if the peer is slow or unreachable.
     pub fn send_message(&self, peer: NodeId, kind: StreamKind, bytes: Bytes) {
         self.pool.send(peer, Outgoing::Message(kind, bytes));
     }
 
-    /// Queues a frame for the peer's push stream, at most [`StreamKind::frame_bytes_max`] of
-    /// [`StreamKind::Push`]. Frames of one connection arrive in order and without gaps, as long as
-    /// large data gets through to the peer. Where it does not, frames that are on their way are
-    /// taken back, and only small frames are sent; those that find no room or do not arrive are
-    /// dropped. Answers `false` if the frame was dropped: because the node rests after a failed
-    /// dial, because large data is held back and the frame is not small or finds no room, or
-    /// because more than [`OUTBOX_BYTES_MAX`] would wait for the peer, in which case its connection
-    /// is closed. Frames on a connection that ends are lost. The caller repairs what was lost after
-    /// [`Event::Connected`], and what was held back or taken back after [`Event::Released`].
+    /// Queues a frame for the peer's push stream. The size limit is [`StreamKind::frame_bytes_max`]
+    /// of [`StreamKind::Push`].
+    ///
+    /// Frames on one connection arrive in order and without gaps, except during an MTU black hole:
+    /// in-flight frames are then cancelled and only small frames are sent, on a best-effort basis.
+    /// Frames on a connection that closes are lost. The caller must repair such losses after
+    /// [`Event::Released`] and [`Event::Connected`] respectively.
+    ///
+    /// Returns `false` if the frame was dropped: the node is in dial backoff; large data is held
+    /// back and the frame is too large or the queue is full; or the outbox would exceed
+    /// [`OUTBOX_BYTES_MAX`], which also closes the connection.
     pub fn push(&self, peer: NodeId, frame: Bytes) -> bool {
         self.pool.send(peer, Outgoing::Frame(frame))
     }
 
-    /// Opens a session, dialling first where there is no connection. Frames go over it by
-    /// [`write_frame`] and [`read_frame`]. A peer that does not serve the kind, or has no room,
-    /// resets it with a code ([`peerage_cluster::wire::StreamCode`]).
+    /// Opens a session, dialling first if necessary. Use [`write_frame`] and [`read_frame`] on it.
+    /// A peer that is busy or does not serve this kind resets the stream with a
+    /// [`peerage_cluster::wire::StreamCode`].
     ///
     /// # Errors
-    /// [`DialError`], also while the node rests after a failure.
+    /// [`DialError`], also during a dial backoff.
     pub async fn open(
         &self,
         peer: NodeId,
@@ -196,13 +195,12 @@ impl Mesh {
         peer.open(kind).await.map_err(|error| DialError::Lost(error.to_string()))
     }
 
-    /// Dials a node on the join protocol: a joiner dials its seed, or a seed dials the joiner back.
-    /// The holder of the node's key is at the other end of the connection, and nothing was sent on
-    /// it yet. The caller closes it. `peer` may be this node's own id; whoever answers with that
-    /// key is a copy of this node.
+    /// Dials a node with the join protocol, from joiner to seed or for the seed's dial-back. The
+    /// returned connection is authenticated with the node's key and unused; the caller must close
+    /// it. If `peer` is this node's own id, a successful dial has reached a clone of this node.
     ///
     /// # Errors
-    /// [`DialError`], after a few seconds if nothing answers.
+    /// [`DialError`], after a few seconds if there is no response.
     pub async fn dial_join(
         &self,
         peer: NodeId,
@@ -211,9 +209,8 @@ impl Mesh {
         self.pool.dialler.race(peer, ALPN_JOIN, addresses).await
     }
 
-    /// Returns once large data is held back from a peer, because nothing large gets through to it.
-    /// A session with the peer then has to end and to take back what it sent. While large data gets
-    /// through, or without a connection, this never returns.
+    /// Waits until large data to the peer is held back because of an MTU black hole. A session with
+    /// the peer must then end and reset its stream. Never completes without a connection.
     pub async fn holds_back(&self, peer: NodeId) {
         match self.pool.peer(peer) {
             Some(peer) => peer.bulk.held().await,
@@ -221,14 +218,13 @@ impl Mesh {
         }
     }
 
-    /// The IP addresses that `addresses` stand for, as far as it is known now where their names
-    /// lead. A name that is not known yet is looked up in the background.
+    /// Resolves `addresses` from the DNS cache only. Uncached names are looked up in the
+    /// background.
     pub fn known(&self, addresses: &[Address]) -> Vec<SocketAddr> {
         self.pool.dialler.names.known(addresses)
     }
 
-    /// As [`Mesh::known`], after the names have been looked up, or after a short wait without an
-    /// answer.
+    /// Like [`Mesh::known`], but first waits a short time for the DNS lookups.
     pub async fn found(&self, addresses: &[Address]) -> Vec<SocketAddr> {
         let names = addresses.iter().filter_map(Address::name).take(NAMES_MAX);
         let looks = names.map(|name| self.names().resolve(name));
@@ -236,43 +232,43 @@ impl Mesh {
         self.known(addresses)
     }
 
-    /// Resolves names to IP addresses.
+    /// Returns the DNS resolver.
     pub fn names(&self) -> &Resolver {
         &self.pool.dialler.names
     }
 
-    /// Closes the connection with a peer, if there is one. What was not sent yet is lost; whoever
-    /// needs the peer again dials it.
+    /// Closes the connection to a peer, if any. Unsent data is lost, and the next use dials again.
     pub fn close(&self, peer: NodeId, code: CloseCode, message: &str) {
         if let Some(peer) = self.pool.peer(peer) {
             peer.close(code, message);
         }
     }
 
-    /// The caller believes that the peer is dead. Its connection is closed as soon as it does not
-    /// answer, so that the next thing that is sent dials anew.
+    /// Marks the peer as presumed dead. Its connection is closed at the next ACK timeout, so that
+    /// the next send dials again.
     pub fn abandon(&self, peer: NodeId) {
         self.pool.abandon(peer);
     }
 
-    /// The caller knows that a node is back. If the node rests after failed dials, the rest ends,
-    /// and the node is dialled when it is needed. If a dial is under way and fails, another follows.
+    /// Clears the dial backoff of a node that is known to be back. If a dial is in progress and
+    /// fails, it is retried.
     pub fn forgive(&self, peer: NodeId) {
         self.pool.forgive(peer);
     }
 
-    /// Another member, `through`, heard the peer, which did not answer this node. This node now
-    /// checks whether its path to the peer is broken, and tries a detour through that member first.
+    /// Reports that member `through` reached a peer that did not respond to this node. The mesh
+    /// checks its own path to the peer, and tries that member first as a relay.
     pub fn heard_through(&self, peer: NodeId, through: NodeId) {
         self.pool.heard_through(peer, through);
     }
 
-    /// Addresses of members may have changed: connections move to better ones where there are any.
+    /// Re-evaluates all paths after member addresses may have changed, and migrates connections to
+    /// better ones.
     pub fn review_paths(&self) {
         self.pool.review();
     }
 
-    /// Closes the connections with all peers; the mesh goes on.
+    /// Closes all connections. The mesh keeps running.
     pub fn disconnect_all(&self, code: CloseCode, message: &str) {
         for peer in self.pool.peers() {
             peer.close(code, message);
@@ -284,36 +280,34 @@ impl Mesh {
         self.pool.peer(peer).is_some()
     }
 
-    /// One peer as it is now.
+    /// Returns the status of a connected peer.
     pub fn peer(&self, peer: NodeId) -> Option<PeerStatus> {
         self.pool.peer(peer).map(|peer| peer.status())
     }
 
-    /// All peers as they are now, in no order.
+    /// Returns the status of all connected peers, in arbitrary order.
     pub fn peers(&self) -> Vec<PeerStatus> {
         self.pool.peers().iter().map(|peer| peer.status()).collect()
     }
 
-    /// What happens from now on. A listener that is behind by more than 1024 events misses the
-    /// oldest, and is told how many.
+    /// Subscribes to mesh events. A subscriber that lags by more than 1024 events misses the oldest
+    /// and gets a `Lagged` error with their count.
     pub fn events(&self) -> broadcast::Receiver<Event> {
         self.pool.events.subscribe()
     }
 
-    /// Tells the mesh that this host is slower than it should be, by the factor `multiplier`.
-    /// Connections then get more time before they are doubted, and fewer are made at once.
-    /// Otherwise, where all hosts are late, new connections would add to the load that makes them
-    /// late.
+    /// Sets the factor by which this host is running slow. ACK timeouts grow and fewer dials run
+    /// concurrently, so that new connections do not add to the load when all hosts are overloaded.
     pub fn slow_down(&self, multiplier: u32) {
         self.pool.lateness.store(multiplier.max(1), Ordering::Relaxed);
     }
 
-    /// By how much this host is slower than it should be: 1 while it keeps up.
+    /// Returns the factor by which this host is running slow; 1 if it keeps up.
     pub fn lateness(&self) -> u32 {
         self.pool.lateness.load(Ordering::Relaxed)
     }
 
-    /// What was counted since the start.
+    /// Returns the counters since startup.
     pub fn totals(&self) -> Totals {
         let mut totals = self.pool.counters.totals();
         for peer in self.pool.peers() {
@@ -324,8 +318,8 @@ impl Mesh {
         totals
     }
 
-    /// Ends the mesh: all connections are closed with the code and words, nothing is accepted or
-    /// dialled any more. Waits at most half a second for the closes to be sent.
+    /// Closes all connections with the given code and message, and stops accepting and dialling.
+    /// Waits at most half a second for the close frames to be sent.
     pub async fn shutdown(&self, code: CloseCode, message: &str) {
         self.pool.stop();
         for peer in self.pool.peers() {

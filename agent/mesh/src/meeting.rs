@@ -1,4 +1,4 @@
-//! Meets a member at addresses that its operator gave, whatever was known of it before.
+//! Dials a member at addresses given by the operator, ignoring the known ones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,16 +12,16 @@ use super::paths::dial::{DialError, Pace, STAGGER};
 use super::paths::ways::Way;
 use super::pool::Pool;
 
-/// How long a peer that is connected may take to show that the connection still leads to it.
+/// Timeout for checking that an existing connection is still alive.
 const PROOF_OF_LIFE: Duration = Duration::from_secs(1);
 
 impl Mesh {
-    /// Makes sure of a connection with a node that answers, by dialling it at these addresses if
-    /// need be. Whoever is there has to hold the node's key and to be a member, as always; from then
-    /// on the node is looked for where it says itself that it is.
+    /// Ensures a responsive connection to the node, dialling these addresses if necessary. The
+    /// usual key and membership checks apply. Afterwards, the addresses that the node itself
+    /// advertises are used.
     ///
     /// # Errors
-    /// [`DialError`]; what was known of the node stays.
+    /// [`DialError`]; the known addresses are unchanged.
     pub async fn meet(&self, peer: NodeId, addresses: &[Address]) -> Result<(), DialError> {
         if peer == self.pool.own {
             return Err(DialError::Own);
@@ -30,7 +30,7 @@ impl Mesh {
             return Ok(());
         }
         let (pool, addresses) = (self.pool.clone(), addresses.to_vec());
-        // On a task of its own: a hello once begun has to come to its end.
+        // Spawned because the hello exchange is not cancel-safe.
         let met = tokio::spawn(async move { pool.meet(peer, &addresses).await });
         met.await.unwrap_or(Err(DialError::Stopped))
     }
@@ -41,7 +41,7 @@ impl Pool {
         let ways = Way::to_each(addresses);
         let pace = Pace { timeout: DIAL_TIMEOUT, detours_after: STAGGER };
         let connection = self.race(id, &ways, pace).await?;
-        // If there is a connection, it did not answer just before, so the new one replaces it.
+        // Any existing connection has just failed to respond, so the new one replaces it.
         let silent = self.peer(id).map(|peer| peer.name);
         let greeted = self.greeted(id, connection, silent).await;
         if let Err(DialError::Refused(refusal)) = &greeted {

@@ -1,9 +1,9 @@
-//! Starts this program anew in place of itself. It stays the same process, so its supervisor sees
-//! it go on, and the kernel takes back every lock, port and file that it had.
+//! Re-executes this program. The process stays the same, so its supervisor sees no restart, and the
+//! kernel releases all its locks, ports and files.
 //!
-//! The arguments of a process are open to every user of its host for as long as it runs. So Join
-//! Information that stands in `--join` is handed on by stdin, from memory that no file names, and
-//! `--join -` stands in its place: only the first moment of the process shows it.
+//! Every user of a host can read the arguments of a running process. So Join Information given with
+//! `--join` is passed on through stdin, from an anonymous memory file, and the argument becomes
+//! `--join -`. It is visible only until the re-exec.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -15,21 +15,22 @@ use std::process::Command;
 
 use rustix::fs::{MemfdFlags, memfd_create};
 
-/// The option that is followed by Join Information.
+/// The option that takes Join Information.
 const JOIN: &str = "--join";
 
-/// The value of the option that means "read it from stdin".
+/// The option value that means "read it from stdin".
 pub const ON_STDIN: &str = "-";
 
-/// How many bytes are read from stdin as Join Information.
+/// Maximum size of Join Information on stdin, in bytes.
 const TOKEN_BYTES_MAX: u64 = 64 * 1024;
 
-/// This program with its arguments.
+/// Returns a command that runs this program with the same arguments.
 pub fn again() -> Command {
     of(std::env::args_os())
 }
 
-/// This program with its arguments, which reads the file that one of them names from stdin, and asks nothing.
+/// Returns a command that runs this program with the same arguments, except that the file `named`
+/// is passed on stdin and `--yes` is added.
 pub fn again_with(named: &Path, file: File) -> Command {
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
     if let Some(at) = arguments.iter().rposition(|argument| argument == named.as_os_str()) {
@@ -43,12 +44,12 @@ pub fn again_with(named: &Path, file: File) -> Command {
     again
 }
 
-/// Starts this program anew as it was started, but if the arguments hold a token, with `token` on
-/// stdin in its place. Returns only where that failed; nothing has changed then.
+/// Re-executes this program. If the arguments contain a token, `token` is passed on stdin instead.
+/// Returns only on failure, in which case nothing has changed.
 pub fn with_token(token: &str) -> io::Error {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let mut command = of(without_token(&arguments).into_iter());
-    // A token that came by the environment comes that way again.
+    // A token from the environment is inherited unchanged.
     if arguments.iter().any(|argument| is_join(argument)) {
         match held(token) {
             Ok(memory) => command.stdin(memory),
@@ -58,10 +59,11 @@ pub fn with_token(token: &str) -> io::Error {
     command.exec()
 }
 
-/// The token on stdin. Stdin becomes `/dev/null` after that, so that no child process inherits it.
+/// Reads the token from stdin, then redirects stdin to `/dev/null` so that no child process
+/// inherits it.
 ///
 /// # Errors
-/// What kept it from being read.
+/// If stdin cannot be read or redirected.
 pub fn token_on_stdin() -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     io::stdin().lock().take(TOKEN_BYTES_MAX).read_to_end(&mut bytes)?;
@@ -75,7 +77,7 @@ fn of(mut arguments: impl Iterator<Item = OsString>) -> Command {
     again
 }
 
-/// A file with this text that exists only in memory.
+/// Returns an in-memory file that contains `text`.
 fn held(text: &str) -> io::Result<File> {
     let mut memory = File::from(memfd_create("peerage", MemfdFlags::CLOEXEC)?);
     memory.write_all(text.as_bytes())?;
@@ -83,7 +85,7 @@ fn held(text: &str) -> io::Result<File> {
     Ok(memory)
 }
 
-/// The arguments, with [`ON_STDIN`] in place of a token.
+/// Returns the arguments with the token replaced by [`ON_STDIN`].
 fn without_token(arguments: &[OsString]) -> Vec<OsString> {
     let mut is_token = false;
     let without = |argument: &OsString| {
@@ -101,7 +103,7 @@ fn is_join(argument: &OsStr) -> bool {
     argument == JOIN || value_of_join(argument).is_some()
 }
 
-/// The token in `--join=TOKEN`.
+/// Returns the token in `--join=TOKEN`.
 fn value_of_join(argument: &OsStr) -> Option<&[u8]> {
     argument.as_bytes().strip_prefix(JOIN.as_bytes())?.strip_prefix(b"=")
 }

@@ -1,7 +1,8 @@
-//! Puts the agent together upon a ground: a key, a socket, a disk, a clock.
+//! Assembles the agent on a host environment: a key, a socket, a disk and a clock.
 //!
-//! The daemon hands in the ground of its host, a simulation hands in its own. All between the
-//! ground and the api is wired here, so a simulation runs the same agent as a host.
+//! The daemon passes the real host's environment, and a simulation passes its own. Everything
+//! between that environment and the API is wired here, so a simulation runs the same agent as a
+//! host.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,7 @@ use crate::node::{KeyPlace, META_BOOT, META_PORT, Node, NodeParts, OwnName};
 use crate::notices::{Notices, watch_disk};
 use crate::store::{Image, Store, StoreError, Write};
 
-/// How many arrivals of each kind may wait for their task.
+/// Capacities of the inbound queues, per kind of traffic.
 const DATAGRAMS_MAX: usize = 1024;
 const MESSAGES_MAX: usize = 256;
 const DIGESTS_MAX: usize = 64;
@@ -35,57 +36,57 @@ const SESSIONS_MAX: usize = 32;
 const JOINERS_MAX: usize = 128;
 const CALLS_MAX: usize = 64;
 
-/// How often the whole journal is read back and verified.
+/// Interval at which the whole journal is read back and verified.
 const SELF_CHECK_EVERY: Duration = Duration::from_secs(24 * 3600);
 
 /// What an agent needs from its host.
 pub struct Ground {
     /// The node's key, which is its identity.
     pub key: Keypair,
-    /// The name that the node takes where nobody gives it another.
+    /// The node's default name.
     pub name: OwnName,
-    /// Where the others are told to find this node, now and later, the best first.
+    /// The addresses advertised to other nodes, best first.
     pub addresses: watch::Receiver<Vec<Address>>,
-    /// The time.
+    /// The clock.
     pub clock: Clock,
-    /// How the host is looked at.
+    /// Samples the host's metrics.
     pub look: Look,
-    /// With how many members this node keeps connections at most.
+    /// Maximum number of members that this node keeps connections to.
     pub connections: usize,
-    /// How its network is looked at.
+    /// Reads the host's network state.
     pub network: NetworkLook,
     /// The mesh's socket.
     pub underlay: Underlay,
-    /// Where further sockets come from.
+    /// Binds additional sockets.
     pub bind: Bind,
-    /// The disk.
+    /// The store.
     pub store: Store,
-    /// What the disk held at the start.
+    /// The state recovered from disk at startup.
     pub image: Image,
-    /// Where the key is kept; none where it is only in memory.
+    /// Where the key is stored; `None` if it exists only in memory.
     pub key_place: Option<KeyPlace>,
 }
 
-/// An agent that runs.
+/// A running agent.
 pub struct Assembled {
-    /// Its node.
+    /// The node.
     pub node: Arc<Node>,
-    /// The calls that other members forward to it.
+    /// API calls that other members forward to this node.
     pub calls: Calls,
-    /// What other members say of notifications.
+    /// Messages from other members about notification delivery.
     pub dispatches: mpsc::Receiver<Message>,
-    /// The sessions of members that want challenges of a CA answered.
+    /// Sessions of members that need ACME challenges answered.
     pub challenges: mpsc::Receiver<Session>,
-    /// The questions of members about guests.
+    /// Requests from members about guests.
     pub inquiries: mpsc::Receiver<Session>,
-    /// Receives the cause when its disk fails for good.
+    /// Receives the cause if the disk fails permanently.
     pub breaks: mpsc::Receiver<Arc<str>>,
 }
 
 /// Starts an agent.
 ///
 /// # Errors
-/// What kept it from starting.
+/// If a component cannot be started.
 pub async fn assemble(ground: Ground) -> anyhow::Result<Assembled> {
     let Ground { key, name, addresses, clock, look, network, underlay, bind, store, image, .. } =
         ground;
@@ -163,14 +164,15 @@ pub async fn assemble(ground: Ground) -> anyhow::Result<Assembled> {
     Ok(Assembled { node, calls, dispatches, challenges, inquiries, breaks })
 }
 
-/// The number of this start: higher than all before, also where the disk was rolled back.
+/// Returns the boot number of this start. It exceeds all earlier ones, even if the disk was rolled
+/// back.
 fn boot(image: &Image, clock: Clock) -> u64 {
     let before = image.meta.get(META_BOOT).and_then(|boot| boot.as_slice().try_into().ok());
     let before = before.map_or(0, u64::from_be_bytes);
     before.saturating_add(1).max(clock.now().wall_ms / 1000)
 }
 
-/// Reads the journal back now and then, so that damage is known before it is needed.
+/// Verifies the journal periodically, to detect damage before the data is needed.
 async fn check_journal(store: Store, notices: Notices) {
     loop {
         tokio::time::sleep(SELF_CHECK_EVERY).await;

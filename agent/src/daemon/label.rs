@@ -1,5 +1,5 @@
-//! Keeps a label beside the journal that tells whose folder it is: the node's name and its Data
-//! Center, as they change.
+//! Maintains the label next to the journal that identifies the data directory: the node's name and
+//! its cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +12,13 @@ use tracing::warn;
 use crate::node::Node;
 use crate::store::{Label, Store, StoreError};
 
-/// How long the number of a new start waits to be written: the disk serves the start itself first.
+/// Delay before a new boot number is written, so that it does not compete with startup I/O.
 const SETTLED: Duration = Duration::from_secs(2);
 
-/// Writes what the node is called and where it belongs, now and whenever it changes.
+/// Writes the node's name and cluster now and whenever they change.
 ///
-/// `kept` is the label that the folder has already. If only the number of this start differs, the
-/// label is written later: even without it no number of a start is taken twice, since the clock
-/// gives the least number.
+/// `kept` is the existing label. If only the boot number differs, the write is delayed. That is
+/// safe because the clock provides a lower bound, so no boot number is reused.
 pub(super) async fn keep(node: Arc<Node>, store: Store, mut kept: Option<Label>) {
     let mut memberships = node.memberships();
     let settled = sleep(SETTLED);
@@ -28,7 +27,7 @@ pub(super) async fn keep(node: Arc<Node>, store: Store, mut kept: Option<Label>)
         let membership = memberships.borrow_and_update().clone();
         let roster = membership.as_ref().map(|membership| {
             let mut views = membership.replica.views();
-            // The roster as it is now is read below.
+            // The current roster is read below.
             views.mark_unchanged();
             views
         });
@@ -36,7 +35,7 @@ pub(super) async fn keep(node: Arc<Node>, store: Store, mut kept: Option<Label>)
             .as_ref()
             .map(|membership| (membership.datacenter, membership.roster().datacenter_name.clone()));
         let mut in_no_hurry = false;
-        // A node that keeps apart has no membership, but is still who it was: its label stays.
+        // A node isolated because of a duplicate identity has no membership, but keeps its label.
         if membership.is_some() || !node.has_twin() {
             let label = label(&node, datacenter);
             in_no_hurry =
@@ -64,7 +63,7 @@ fn label(node: &Node, datacenter: Option<(DataCenterId, String)>) -> Label {
     Label { name: node.name(), boot: node.boot(), datacenter }
 }
 
-/// Returns once a roster has changed; never where there is none, or where its sender is gone.
+/// Waits for the roster to change. Never returns if there is no roster or its sender was dropped.
 async fn changed<T>(roster: Option<watch::Receiver<T>>) {
     if let Some(mut roster) = roster
         && roster.changed().await.is_ok()

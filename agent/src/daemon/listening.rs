@@ -1,4 +1,4 @@
-//! The socket of the mesh: where the agent listens, and why it cannot.
+//! Binds the sockets of the mesh and the web UI, and explains failures.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -15,8 +15,8 @@ use crate::mesh::Underlay;
 use crate::node::META_PORT;
 use crate::store::Image;
 
-/// Binds the mesh's socket. An agent that may take any port takes its former one again after a
-/// restart, since the others look for it there.
+/// Binds the mesh's socket. With port 0, the previous port is tried first, since other nodes look
+/// for the agent there.
 pub(super) fn bind(listen: Listen, image: &Image) -> anyhow::Result<Underlay> {
     let port = image.meta.get(META_PORT).and_then(|port| port.as_slice().try_into().ok());
     let mut candidates = listen.candidates();
@@ -39,7 +39,7 @@ pub(super) fn bind(listen: Listen, image: &Image) -> anyhow::Result<Underlay> {
     Err(failure.unwrap_or_else(|| anyhow::anyhow!("there is no address to listen on")))
 }
 
-/// Binds the port of the pages. An agent goes on without them where that fails.
+/// Binds the port of the web UI. If that fails, the agent runs without it.
 pub(super) async fn bind_web(
     config: &WebConfig,
     listen: Listen,
@@ -72,7 +72,7 @@ pub(super) async fn bind_web(
     }
 }
 
-/// Why the mesh's socket cannot be bound, and what to do.
+/// Explains why the mesh's socket cannot be bound, and what to do.
 fn cannot_listen(address: SocketAddr, error: &io::Error) -> String {
     let why = match error.kind() {
         io::ErrorKind::AddrInUse => {

@@ -1,4 +1,5 @@
-//! The agent as a process: the composition root. It sees every part, and no part sees it.
+//! The agent process and its composition root. It depends on every component, and none depends on
+//! it.
 
 pub mod again;
 mod assembly;
@@ -50,34 +51,35 @@ use crate::web;
 pub use assembly::{Assembled, Ground, assemble};
 pub use stopped::{become_owner, become_owner_with, bring_back, reset_identity};
 
-/// How the commands of this program read backups.
+/// The backup reader for the CLI.
 pub const BACKUPS: Backups = Backups { look: look_at_kept, ask: ask_kept };
 
-/// Where this host lists its groups.
+/// The path of the host's group database.
 const GROUPS: &str = "/etc/group";
 
-/// How many threads wait for files, and for the host's resolver. The unit's bound is derived from it.
+/// Maximum number of blocking threads, for file I/O and the host's resolver. The systemd unit's
+/// limit is derived from it.
 const BLOCKING_THREADS_MAX: usize = 16;
 
-/// How long threads that wait for files may take at the end; all that matters is on disk by then.
+/// Timeout for blocking threads at shutdown. Everything important is on disk by then.
 const UNFINISHED_MAX: Duration = Duration::from_secs(1);
 
-/// Why a serving agent ends.
+/// Why a running agent exits.
 #[derive(Debug, PartialEq, Eq)]
 enum Ending {
-    /// A signal told it to stop, or its disk failed for good.
+    /// A signal requested it, or the disk failed permanently.
     Told,
-    /// Its host has another identity, and the agent starts anew under it.
+    /// The host has a new identity, and the agent restarts with it.
     Renewed,
 }
 
-/// Runs the agent until it is told to stop. `reload` reads its configuration anew.
+/// Runs the agent until it is asked to stop. `reload` reloads its configuration.
 ///
 /// # Errors
-/// What kept it from starting, or made it stop.
+/// If the agent cannot start, or stops because of a failure.
 pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
-    // One thread is enough for an agent that waits more than it computes, and it need not wake
-    // another one; for the disk the store has a thread of its own.
+    // The agent is I/O-bound, so one thread is enough and avoids cross-thread wake-ups. The store
+    // has its own thread for the disk.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .max_blocking_threads(BLOCKING_THREADS_MAX)
@@ -85,7 +87,7 @@ pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
         .context("the runtime could not be started")?;
     let join = config.join.clone();
     let ending = runtime.block_on(serve(config, reload));
-    // The host's resolver may take long for a name, and nobody waits for it any more.
+    // Do not wait long for a pending lookup in the host's resolver.
     runtime.shutdown_timeout(UNFINISHED_MAX);
     match ending? {
         Ending::Told => Ok(()),
@@ -100,8 +102,8 @@ pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
 }
 
 async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
-    // The signals are caught before anything answers: an agent that others can see must say goodbye
-    // when it is stopped.
+    // Install the signal handlers first: once other nodes can see the agent, it must send a leave
+    // message when it is stopped.
     let mut signals = Signals::catch(reload).context("the signals cannot be caught")?;
     let clock = Clock::start();
     let folder = Arc::new(Folder::open(&config.data_dir)?);
@@ -157,7 +159,7 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
     let router = http::router(agent, pages, shutdown.clone());
     let (notices, names) = (node.notices().clone(), node.mesh().names().clone());
 
-    // The tasks beside the node's own, each with the handles that it needs.
+    // Spawn the tasks that run alongside the node's own.
     tokio::spawn(label::keep(node.clone(), store, about.map(|about| about.label)));
     tokio::spawn(watch_descriptors(notices.clone(), socket.refused()));
     let serving_web = match web {
@@ -210,7 +212,7 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
     }
 }
 
-/// Tells the other members where this node serves its pages, in each Data Center that it is in.
+/// Publishes the port of the web UI in the node metadata, for every cluster that this node joins.
 async fn tell_web_port(mut memberships: watch::Receiver<Option<Arc<Membership>>>, port: u16) {
     loop {
         if let Some(membership) = &*memberships.borrow_and_update() {
@@ -222,8 +224,8 @@ async fn tell_web_port(mut memberships: watch::Receiver<Option<Arc<Membership>>>
     }
 }
 
-/// Logs which node has started and where it is reached, and warns if the configured name is not the
-/// name of this member.
+/// Logs the node's name and addresses at startup, and warns if the configured name differs from its
+/// member name.
 fn say_started(node: &Node, configured: Option<NodeName>) {
     let addresses: Vec<_> = node.addresses().iter().map(Address::to_string).collect();
     let is_member = node.membership().is_some();
@@ -237,7 +239,8 @@ fn say_started(node: &Node, configured: Option<NodeName>) {
     info!(node = node.name(), %id, boot, at = addresses.join(" "), "started");
 }
 
-/// The certificate of the pages: the configured one, or the node's own for its name and addresses.
+/// Builds the certificate of the web UI: the configured one, or a self-generated one for the node's
+/// names and addresses.
 fn certificate(
     web: &WebConfig,
     at: Option<SocketAddr>,
@@ -256,10 +259,11 @@ fn certificate(
     WebCertificate::new(source, kept, store, clock)
 }
 
-/// The names and addresses at which browsers reach the pages of this node at `at`, its own name first.
+/// Returns the names and addresses at which browsers reach the web UI listening on `at`, the node's
+/// name first.
 fn names_of(node: &Node, at: Option<SocketAddr>) -> Vec<String> {
     let mut names = vec![node.name()];
-    // A suffix that tells two nodes of one name apart is no part of a host's name.
+    // A name with a `~` suffix, which disambiguates two nodes of the same name, is not a hostname.
     names.retain(|name| !name.contains('~'));
     names.push(config::host_name());
     names.extend(at.map(|at| at.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));
@@ -270,7 +274,7 @@ fn names_of(node: &Node, at: Option<SocketAddr>) -> Vec<String> {
     names
 }
 
-/// The name that is configured, or the host's.
+/// Returns the configured name, or else the hostname.
 fn own_name(config: &Config) -> OwnName {
     config.name.clone().map_or(OwnName::OfHost(config::host_name), OwnName::Given)
 }

@@ -1,10 +1,10 @@
-//! What the agent does when it is sent a signal.
+//! Signal handling.
 //!
-//! By default most signals end a process on the spot: the others would find the node dead rather
-//! than hear its goodbye. So each signal that can be caught either makes the agent stop with a
-//! goodbye or is a line in the log. Two pass without a line: SIGPIPE, since a reader that hangs up
-//! causes one, and SIGXFSZ, which comes with a failed write that is told by itself. Signals that
-//! report a crash, pause a process or kill it keep their meaning.
+//! By default most signals kill a process at once, so other nodes would declare it dead instead of
+//! receiving its leave message. Every catchable signal therefore either stops the agent gracefully
+//! or is logged. Two are not logged: SIGPIPE, which any reader that hangs up causes, and SIGXFSZ,
+//! which accompanies a failed write that is reported anyway. Signals that report a crash, or that
+//! pause or kill a process, keep their default action.
 
 use std::io::{self, IsTerminal};
 
@@ -13,23 +13,23 @@ use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
-/// Reads the configuration anew, and says what came of it.
+/// Reloads the configuration and describes the result.
 pub type Reload = Box<dyn FnMut() -> Result<String, String> + Send>;
 
-/// What a signal is to the agent.
+/// How the agent reacts to a signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Meaning {
-    /// The agent is to stop.
+    /// Stop gracefully.
     Stop,
-    /// The agent is to read its configuration anew; or its terminal is gone, and it is to stop.
+    /// Reload the configuration, or stop if the agent runs on a terminal, which has hung up.
     Hangup,
-    /// The signal asks for nothing, and the log says so.
+    /// Log the signal and continue.
     Nothing,
-    /// The signal comes with a failure that is told by itself.
+    /// Ignore the signal: it accompanies a failure that is reported anyway.
     Known,
 }
 
-/// The signals that the agent catches: those that would end it.
+/// The signals that the agent catches: those that would otherwise terminate it.
 const SIGNALS: [(&str, Signal, Meaning); 14] = [
     ("SIGHUP", Signal::HUP, Meaning::Hangup),
     ("SIGINT", Signal::INT, Meaning::Stop),
@@ -39,7 +39,7 @@ const SIGNALS: [(&str, Signal, Meaning); 14] = [
     ("SIGALRM", Signal::ALARM, Meaning::Nothing),
     ("SIGTERM", Signal::TERM, Meaning::Stop),
     ("SIGXCPU", Signal::XCPU, Meaning::Nothing),
-    // Where this is caught, a write to a file that may not grow any more fails as on a full disk.
+    // With this caught, a write beyond the file size limit fails as on a full disk.
     ("SIGXFSZ", Signal::XFSZ, Meaning::Known),
     ("SIGVTALRM", Signal::VTALARM, Meaning::Nothing),
     ("SIGIO", Signal::IO, Meaning::Nothing),
@@ -49,7 +49,7 @@ const SIGNALS: [(&str, Signal, Meaning); 14] = [
     ("SIGPWR", Signal::POWER, Meaning::Stop),
 ];
 
-/// The signals of this process, caught.
+/// The signal handlers of this process.
 pub struct Signals {
     caught: mpsc::Receiver<(&'static str, Meaning)>,
     reload: Reload,
@@ -58,10 +58,10 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Catches the signals from now on.
+    /// Installs the signal handlers.
     ///
     /// # Errors
-    /// The system has no more resources for that.
+    /// If the system is out of resources.
     pub fn catch(reload: Reload) -> io::Result<Self> {
         let (sender, caught) = mpsc::channel(SIGNALS.len());
         for (name, signal, meaning) in SIGNALS {
@@ -71,7 +71,7 @@ impl Signals {
         Ok(Self { caught, reload, on_terminal: io::stderr().is_terminal() })
     }
 
-    /// Waits for the signal that stops the agent; does what the signals before it ask for.
+    /// Handles signals until one stops the agent.
     pub async fn stop(&mut self) {
         while let Some((name, meaning)) = self.caught.recv().await {
             match meaning {

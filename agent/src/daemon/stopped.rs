@@ -1,5 +1,5 @@
-//! The data folder of an agent that does not run: whose it is, and another identity for its host, or the
-//! one that a backup holds.
+//! Offline commands on the data directory of a stopped agent: switching to its owner, resetting the
+//! identity, and restoring one from a backup.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -21,25 +21,25 @@ use crate::host::config;
 use crate::node::{reset_stopped, return_stopped};
 use crate::store;
 
-/// The variable in which `sudo` tells who called it.
+/// The variable in which `sudo` passes the calling user.
 const SUDO_USER: &str = "SUDO_USER";
 
-/// Starts this command anew as the owner of a data folder, where root runs it: the files that it
-/// writes there must belong to the agent, which is not root on a packaged host. Returns where this
-/// process may go on as it is.
+/// If run by root, re-executes this command as the owner of the data directory. The files written
+/// there must belong to the agent, which is not root on a packaged host. Returns if no switch is
+/// needed.
 ///
 /// # Errors
-/// The folder is no agent's, or may not be looked into; or this process could not go on as the
-/// folder's owner. The error says what to do instead.
+/// If the directory is not an agent's or is unreadable, or the switch fails. The error says what to
+/// do instead.
 pub fn become_owner(folder: &Path) -> Result<(), ApiError> {
     go_on_as_owner(folder, &looked_into(folder)?, again)
 }
 
-/// As [`become_owner`], for a command that brings a backup into the folder, which may be empty. Root may
-/// read the backup, and the owner of the folder may not, so that gets it on stdin.
+/// Like [`become_owner`], for a command that restores a backup into a possibly empty directory. The
+/// owner may be unable to read the backup, so it is passed on stdin.
 ///
 /// # Errors
-/// As of [`become_owner`]; or the backup cannot be read.
+/// Same as [`become_owner`], or if the backup cannot be read.
 pub fn become_owner_with(folder: &Path, backup: &Path) -> Result<(), ApiError> {
     let found = folder.metadata().map_err(|error| {
         let message = format!("cannot look at the data folder {}: {error}", folder.display());
@@ -69,7 +69,7 @@ pub fn become_owner_with(folder: &Path, backup: &Path) -> Result<(), ApiError> {
     })
 }
 
-/// Starts a command as the owner of a folder, where this process is root and the owner is not.
+/// Executes `command` as the directory's owner, if this process is root and the owner is not.
 fn go_on_as_owner(
     folder: &Path,
     found: &Metadata,
@@ -79,27 +79,27 @@ fn go_on_as_owner(
         return Ok(());
     }
     let owner = found.uid();
-    // The new process has no rights of root any more: by default the groups of root are given up,
-    // too.
+    // The new process has no root privileges: supplementary groups are dropped by default too.
     let error = command().uid(owner).gid(found.gid()).exec();
     let message = format!("{} belongs to user {owner}: {error}", folder.display());
     Err(ApiError::new(ErrorCode::Failed, message)
         .hint(format!("run this command as that user: `sudo -u '#{owner}' peerage ...`")))
 }
 
-/// Whether this process may write into a folder as it is: root must not, where the folder is another's.
+/// Returns whether this process may write to the directory as its current user. Root must not write
+/// to another user's directory.
 fn may_go_on(found: &Metadata) -> bool {
     !rustix::process::geteuid().is_root() || found.uid() == 0
 }
 
-/// Who runs this command, as people know it.
+/// Returns the name of the user who runs this command.
 fn who() -> String {
     let uid = rustix::process::getuid().as_raw();
     let named = || HostUser::of(uid).map(|user| user.name);
     std::env::var(SUDO_USER).ok().or_else(named).unwrap_or_else(|| format!("uid {uid}"))
 }
 
-/// Checks that a folder holds an agent's data. A folder that may not be looked into is another
+/// Checks that a directory contains an agent's data. An unreadable directory gives a different
 /// error than one without data.
 fn looked_into(folder: &Path) -> Result<Metadata, ApiError> {
     let shown = folder.display();
@@ -131,10 +131,10 @@ fn looked_into(folder: &Path) -> Result<Metadata, ApiError> {
     folder.metadata().map_err(refused)
 }
 
-/// Makes the host of a stopped agent's folder the node again that made a backup.
+/// Restores the identity from a backup into the data directory of a stopped agent.
 ///
 /// # Errors
-/// What kept it from that.
+/// If the backup cannot be read or restored.
 pub fn bring_back(folder: &Path, file: &Path) -> Result<BroughtBack, ApiError> {
     let read = match file.as_os_str() == ON_STDIN {
         true => {
@@ -155,10 +155,10 @@ pub fn bring_back(folder: &Path, file: &Path) -> Result<BroughtBack, ApiError> {
     })
 }
 
-/// Gives the host of a stopped agent's folder another identity.
+/// Resets the identity in the data directory of a stopped agent.
 ///
 /// # Errors
-/// What kept it from that.
+/// If the reset fails.
 pub fn reset_identity(folder: &Path) -> Result<IdentityReset, ApiError> {
     let failed = |message: String| ApiError::new(ErrorCode::Failed, message);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -1,5 +1,5 @@
-//! What the agent tells systemd: that it is ready, how it is doing, that it still works, that it
-//! stops. Where systemd did not start the agent, nothing is sent.
+//! Notifies systemd (sd_notify): readiness, status, watchdog and shutdown. Sends nothing if systemd
+//! did not start the agent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use tracing::warn;
 
 use crate::node::Node;
 
-/// How often the status line is looked at.
+/// Refresh interval of the status line.
 const STATUS_EVERY: Duration = Duration::from_secs(5);
 
-/// Says that the agent is ready, then reports until the task is aborted. The watchdog is fed only
-/// while the replica answers, so systemd restarts an agent that hangs.
+/// Signals readiness, then reports until the task is aborted. The watchdog is fed only while the
+/// replica responds, so systemd restarts an agent that hangs.
 pub(super) async fn report(node: Arc<Node>) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
@@ -42,14 +42,14 @@ pub(super) async fn report(node: Arc<Node>) {
     }
 }
 
-/// Says that the agent stops.
+/// Notifies systemd that the agent is stopping.
 pub(super) fn stopping() {
     notify(&[NotifyState::Stopping]);
 }
 
 async fn answers(node: &Node) {
     if let Some(membership) = node.membership() {
-        // An error is an answer, too: it means that the membership is just ending.
+        // An error also counts as a response: the membership is just ending.
         let _ = membership.replica.read(|_| ()).await;
     }
 }

@@ -1,14 +1,14 @@
-//! Gives memory that was freed back to the kernel.
+//! Returns freed heap memory to the kernel.
 //!
-//! By itself, glibc gives back only the end of its heap. What a burst of handshakes or a large write has
-//! freed before that end would stay with the agent.
+//! glibc only releases the top of its heap automatically. Memory freed below that, after a burst of
+//! handshakes or a large write, would stay resident.
 
 use std::time::Duration;
 
-/// How often that is done.
+/// Interval between trims.
 const TRIM_EVERY: Duration = Duration::from_secs(20);
 
-/// Runs for as long as the agent does.
+/// Calls `malloc_trim` periodically, for as long as the agent runs.
 #[allow(unsafe_code)]
 pub(super) async fn trim_heap() {
     loop {

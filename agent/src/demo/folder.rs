@@ -1,4 +1,4 @@
-//! A temporary folder that is removed even when this process is killed.
+//! A temporary directory that is removed even if this process is killed.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -7,14 +7,13 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 
 use tempfile::TempDir;
 
-/// A shell script that removes the folder once this process has ended. The script reads from a pipe
-/// that only this process holds open, so the kernel tells it of the end, however this process
-/// ended. The agents die at the same time and may still write for a moment, so the script tries
-/// again, a bounded number of times.
+/// A shell script that removes the directory once this process has exited. It reads from a pipe
+/// that only this process holds open, so it sees EOF however the process ends. The agents die at
+/// the same time and may still write briefly, so the script retries a bounded number of times.
 const SWEEP: &str = r#"cat; n=0; while [ -e "$0" ] && [ $n -lt 100 ]; do rm -rf "$0"; n=$((n+1)); \
 [ -e "$0" ] && sleep 0.1; done"#;
 
-/// The folder. Dropping it removes it.
+/// The directory. It is removed on drop.
 #[derive(Debug)]
 pub(super) struct Folder {
     path: TempDir,
@@ -31,8 +30,7 @@ impl Folder {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // A Ctrl-C on the terminal must stop the demo, but not the process that cleans up after
-            // it.
+            // Ctrl-C on the terminal must stop the demo, but not the cleanup process.
             .process_group(0)
             .spawn()?;
         let pipe = sweeper.stdin.take();
@@ -47,7 +45,7 @@ impl Folder {
 impl Drop for Folder {
     fn drop(&mut self) {
         drop(self.pipe.take());
-        // The sweeper removes the folder; when it has ended, nothing is left.
+        // Wait until the sweeper has removed the directory.
         let _ = self.sweeper.wait();
     }
 }

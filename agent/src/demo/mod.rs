@@ -1,8 +1,8 @@
-//! `peerage demo`: real agents at work on one host, shown step by step with what each step took.
+//! `peerage demo`: runs real agents on one host, step by step, and shows how long each step takes.
 //!
-//! The agents are processes of this very binary, on the loopback device, in a temporary folder.
-//! They are asked over their sockets, as any user would. However the demo ends, by a signal, a
-//! failed step or a kill, the agents end with it and the folder goes.
+//! The agents are processes of this binary, on the loopback device and in a temporary directory.
+//! The demo calls them over their sockets like any user. However it ends (a signal, a failed step,
+//! a kill), the agents exit and the directory is removed.
 
 mod folder;
 mod node;
@@ -26,34 +26,34 @@ use tokio::signal::unix::{SignalKind, signal};
 use folder::Folder;
 use node::Node;
 
-/// How long a step may take, such as waiting until all nodes see each other alive.
+/// Timeout for one step, such as waiting until all nodes see each other alive.
 const STEP_BOUND: Duration = Duration::from_secs(30);
 
-/// How often a waiting step asks the nodes again. The measured times are no finer than this.
+/// Polling interval of a waiting step, and thus the resolution of the measured times.
 const POLL: Duration = Duration::from_millis(2);
 
-/// What the Data Center of the demo is called.
+/// The name of the demo cluster.
 const DATA_CENTER: &str = "demo";
 
-/// The paths of the documents: one is written while the founder runs, one while it is down.
+/// The document paths: one is written while the first node runs, one while it is down.
 const DOCUMENTS: [&str; 2] = ["shares/nas1", "shares/nas2"];
 
-/// What to show.
+/// The options of the demo.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// How many agents; at least two.
+    /// The number of agents; at least two.
     pub nodes: u32,
-    /// Whether to end once everything has been shown.
+    /// Whether to exit after the last step.
     pub once: bool,
 }
 
-/// Runs the demo, and returns when it has ended and nothing of it is left.
+/// Runs the demo, and returns after everything is cleaned up.
 ///
 /// # Errors
-/// The step that failed, after the end of every agent's log was printed on stderr; or why the demo
-/// could not begin.
+/// If the demo cannot start or a step fails. After a failed step, the tail of each agent's log is
+/// printed to stderr.
 pub fn run(options: Options) -> anyhow::Result<()> {
-    // One thread: the agents die with the thread that started them.
+    // Use one thread: the agents die with the thread that started them.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut stop = StopSignal::new()?;
@@ -75,7 +75,7 @@ pub fn run(options: Options) -> anyhow::Result<()> {
     })
 }
 
-/// The agents and what they live in. The nodes come first, so that they go before the folder.
+/// The agents and their directory. `nodes` is declared first so that it is dropped first.
 #[derive(Debug)]
 struct Demo {
     nodes: Vec<Node>,
@@ -97,7 +97,7 @@ impl Demo {
         Ok(Self { nodes, folder })
     }
 
-    /// Shows everything, one step after the other.
+    /// Runs all steps in order.
     async fn show(&mut self) -> anyhow::Result<()> {
         let count = self.nodes.len();
         say(format_args!("{count} agents on this host, in {}", self.folder.path().display()));
@@ -138,7 +138,7 @@ impl Demo {
         self.bring_the_founder_back().await
     }
 
-    /// Kills the founder; the others notice, and write without it.
+    /// Kills the first node. The others detect it and write without it.
     async fn lose_the_founder_and_go_on(&mut self) -> anyhow::Result<()> {
         let clock = Clock::started();
         self.nodes[0].kill().await?;
@@ -151,7 +151,7 @@ impl Demo {
         self.set_and_read(writer, DOCUMENTS[1], others).await
     }
 
-    /// Starts the founder again with the data on its disk. It then catches up with what it missed.
+    /// Restarts the first node with its data on disk, and waits until it has caught up.
     async fn bring_the_founder_back(&mut self) -> anyhow::Result<()> {
         let clock = Clock::started();
         self.nodes[0].start()?;
@@ -206,7 +206,7 @@ impl Demo {
         );
         say("the certificate is the agent's own, so the browser warns):");
         for node in &self.nodes {
-            // A node whose port was taken meanwhile has no pages, and the demo goes on.
+            // If a node's port was taken in the meantime, it has no web UI. Skip it.
             if let Ok(link) = node.client().call(&MakeLink {}).await {
                 say(format_args!("  {}  {}", node.name(), link.url));
             }
@@ -221,7 +221,7 @@ impl Demo {
         Ok(())
     }
 
-    /// Stops all agents, and removes the folder when the last has stopped.
+    /// Stops all agents, then removes the directory.
     async fn end(mut self) {
         futures_util::future::join_all(self.nodes.iter_mut().map(Node::stop)).await;
     }
@@ -233,7 +233,7 @@ async fn join(node: &Node, token: &str) -> anyhow::Result<()> {
     joined.map(|_| ()).with_context(|| format!("{} does not join", node.name()))
 }
 
-/// Waits until every one of `nodes` sees all members of these names in this state.
+/// Waits until each of `nodes` sees all the named members in `state`.
 async fn see(nodes: &[Node], names: &[&str], state: MemberState) -> anyhow::Result<()> {
     until(&format!("all see {} {state}", listed(names)), async || {
         for node in nodes {
@@ -248,7 +248,7 @@ async fn see(nodes: &[Node], names: &[&str], state: MemberState) -> anyhow::Resu
     .await
 }
 
-/// Asks again and again until `look` answers yes, for at most [`STEP_BOUND`].
+/// Polls until `look` returns true, for at most [`STEP_BOUND`].
 async fn until(
     what: &str,
     mut look: impl AsyncFnMut() -> anyhow::Result<bool>,
@@ -262,7 +262,7 @@ async fn until(
     .await
 }
 
-/// Waits for no longer than a step may take.
+/// Awaits `work` with the step timeout.
 async fn within<T>(what: &str, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     match tokio::time::timeout(STEP_BOUND, work).await {
         Ok(done) => done,
@@ -270,7 +270,7 @@ async fn within<T>(what: &str, work: impl Future<Output = anyhow::Result<T>>) ->
     }
 }
 
-/// Measures a step: prints it with the time that passed since the clock was started.
+/// A stopwatch that prints each step with the elapsed time.
 struct Clock(Instant);
 
 impl Clock {
@@ -308,7 +308,7 @@ fn names(nodes: &[Node]) -> Vec<&str> {
     nodes.iter().map(Node::name).collect()
 }
 
-/// Names as a person lists them; the middle of many is left out.
+/// Formats a list of names, abbreviating a long one as a range.
 fn listed(names: &[&str]) -> String {
     match names {
         [first, .., last] if names.len() > 4 => format!("{first} to {last}"),
@@ -316,13 +316,13 @@ fn listed(names: &[&str]) -> String {
     }
 }
 
-/// The beginning of a token, enough to recognise it.
+/// Abbreviates a token for display.
 fn cut(token: &str) -> String {
     let shown: String = token.chars().take(24).collect();
     format!("{shown}... ({} characters)", token.len())
 }
 
-/// Prints a line at once. The demo goes on when nobody reads its output any more.
+/// Prints and flushes a line. A closed stdout is ignored.
 fn say(line: impl std::fmt::Display) {
     let mut stdout = io::stdout().lock();
     let _ = writeln!(stdout, "{line}").and_then(|()| stdout.flush());

@@ -18,19 +18,19 @@ use tokio::process::{Child, Command};
 use super::POLL;
 use crate::cli::Client;
 
-/// How long an agent may take to stop before it is killed.
+/// Timeout for a graceful stop, after which the agent is killed.
 const STOP_BOUND: Duration = Duration::from_secs(5);
 
-/// How many lines of its log an agent shows when a step failed.
+/// Number of log lines shown per agent after a failed step.
 const LOG_TAIL_LINES: usize = 20;
 
-/// An agent, running or not.
+/// An agent, running or stopped.
 #[derive(Debug)]
 pub(super) struct Node {
     name: String,
     home: PathBuf,
     socket: PathBuf,
-    /// Where it listens. The port is the kernel's choice at the first start and kept afterwards.
+    /// The listen address. The kernel picks the port at the first start, and restarts reuse it.
     listen: SocketAddr,
     child: Option<Child>,
 }
@@ -58,10 +58,11 @@ impl Node {
         Client::new(&self.socket)
     }
 
-    /// Starts the process, and returns before it answers.
+    /// Starts the process without waiting until it is ready.
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
         fs::create_dir_all(&self.home)?;
-        // A configuration of its own, so that the host's does not count, and nothing is asked of its root.
+        // Use a separate configuration, so that neither the host's configuration nor its privileged
+        // helper is used.
         let config = self.home.join("peerage.toml");
         fs::write(
             &config,
@@ -95,7 +96,7 @@ impl Node {
         Ok(())
     }
 
-    /// Waits until it answers, and learns its port.
+    /// Waits until the agent responds, and records its port.
     pub(super) async fn ready(&mut self) -> anyhow::Result<()> {
         let client = self.client();
         let child = self.child.as_mut().context("it was not started")?;
@@ -115,7 +116,7 @@ impl Node {
         Ok(())
     }
 
-    /// Kills it, as a power cut would.
+    /// Kills the agent, as a power cut would.
     pub(super) async fn kill(&mut self) -> io::Result<()> {
         match self.child.take() {
             Some(mut child) => child.kill().await,
@@ -123,12 +124,12 @@ impl Node {
         }
     }
 
-    /// Asks it to stop, and kills it if it does not.
+    /// Stops the agent with SIGTERM, and kills it after a timeout.
     pub(super) async fn stop(&mut self) {
         let Some(mut child) = self.child.take() else { return };
         let pid = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         if let Some(pid) = pid {
-            // It may have ended by itself.
+            // It may have exited already.
             let _ = kill_process(pid, Signal::TERM);
         }
         if tokio::time::timeout(STOP_BOUND, child.wait()).await.is_err() {
@@ -140,7 +141,7 @@ impl Node {
         self.client().call(&ListMembers {}).await
     }
 
-    /// The fields of a document; `None` where there is none.
+    /// Returns the fields of a document, or `None` if it does not exist.
     pub(super) async fn fields(&self, path: &str) -> Result<Option<Fields>, ApiError> {
         let get = GetDocument { path: path.to_owned(), ..GetDocument::default() };
         match self.client().call(&get).await {

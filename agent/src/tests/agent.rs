@@ -1,5 +1,5 @@
-//! Agents that the tests ask. Everything in them is real but the disk, which is memory. They meet
-//! on loopback.
+//! In-process agents for the tests. Everything is real except the disk, which is in memory. They
+//! connect over loopback.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -42,16 +42,16 @@ use crate::node::{KeyPlace, Node, OwnName};
 use crate::store::{Image, MemoryDisk, Store};
 use crate::web;
 
-/// The layer of the configuration that names an agent's link.
+/// The configuration layer that is reported as the source of an agent's link.
 pub(super) const LAYER: &str = "/etc/peerage/peerage.toml";
 
-/// How an agent differs from the others.
+/// The variants of a test agent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Variant {
     Plain,
-    /// It knows no calls through other nodes.
+    /// An older version that does not support forwarded calls.
     Older,
-    /// Its host has the stopped container `web` of LXC.
+    /// Its host has the stopped LXC container `web`.
     WithGuest,
 }
 
@@ -59,14 +59,15 @@ enum Variant {
 pub(super) struct Agent {
     pub(super) node: Arc<Node>,
     pub(super) socket: PathBuf,
-    /// Where it serves HTTPS.
+    /// The HTTPS address.
     pub(super) web: SocketAddr,
     served: api::Agent,
-    /// Ends what goes on while its socket is closed.
+    /// Cancels the tasks that keep running while the socket is closed.
     whole_life: CancellationToken,
     shutdown: CancellationToken,
     serving: Option<JoinHandle<()>>,
-    /// Receives word of a new identity, at which a daemon starts anew. It keeps the channel open.
+    /// Receives the identity resets on which a daemon would restart. Held only to keep the channel
+    /// open.
     _renewals: mpsc::Receiver<()>,
     folder: tempfile::TempDir,
 }
@@ -82,27 +83,28 @@ impl Agent {
         Self::named("pve-1", groups, Variant::Plain).await
     }
 
-    /// Starts an agent that has founded `lab`.
+    /// Starts an agent that has created the cluster `lab`.
     pub(super) async fn founder() -> Self {
         let agent = Self::start().await;
         agent.do_it("create lab").await;
         agent
     }
 
-    /// Starts two members of `lab`, `pve-1` who founded it, and `pve-2`; each sees the other alive.
+    /// Starts two members of `lab`: `pve-1`, which created it, and `pve-2`. Each sees the other
+    /// alive.
     pub(super) async fn pair() -> (Self, Self) {
         let first = Self::founder().await;
         let second = first.with_member("pve-2").await;
         (first, second)
     }
 
-    /// Starts another agent, which joins by an invitation of this one. Both see all members alive.
+    /// Starts another agent and joins it to this one's cluster. Both see all members alive.
     pub(super) async fn with_member(&self, name: &str) -> Self {
         self.admit(Self::named(name, PathBuf::new(), Variant::Plain).await).await
     }
 
-    /// Like [`with_member`](Self::with_member), but the other agent is of a version that knows no calls
-    /// through other nodes.
+    /// Like [`with_member`](Self::with_member), but the other agent does not support forwarded
+    /// calls.
     pub(super) async fn with_older_member(&self, name: &str) -> Self {
         self.admit(Self::named(name, PathBuf::new(), Variant::Older).await).await
     }
@@ -191,7 +193,7 @@ impl Agent {
         agent
     }
 
-    /// Opens its socket, again after [`hang_up`](Self::hang_up).
+    /// Opens the socket, or reopens it after [`hang_up`](Self::hang_up).
     pub(super) async fn serve(&mut self) {
         self.shutdown = CancellationToken::new();
         let socket = Socket::bind(&self.socket).await.unwrap();
@@ -201,20 +203,20 @@ impl Agent {
         self.serving = Some(tokio::spawn(serving));
     }
 
-    /// Closes its socket, as an agent does that stops. The node goes on.
+    /// Closes the socket like a stopping agent. The node keeps running.
     pub(super) async fn hang_up(&mut self) {
         self.shutdown.cancel();
         let serving = self.serving.take().expect("it is served before it hangs up");
         tokio::time::timeout(DEADLINE, serving).await.expect("it stops in time").unwrap();
     }
 
-    /// Stops it, in good order.
+    /// Stops the agent gracefully.
     pub(super) async fn stop(mut self) {
         self.hang_up().await;
         self.node.stop().await;
     }
 
-    /// Asks for an operation past the socket, as root.
+    /// Calls an operation directly as root, bypassing the socket.
     pub(super) async fn ask_inside<O>(&self, operation: O) -> api::Reply<O>
     where
         O: Operation<Answer: Form>,
@@ -224,8 +226,7 @@ impl Agent {
         self.served.serve(&Caller::Process(root), operation).await.unwrap()
     }
 
-    /// Another member writes a field without knowledge of what stands there, so that the two edits are in
-    /// conflict.
+    /// Merges a concurrent write of a field by `other`, which creates a conflict.
     pub(super) async fn is_contradicted_by(
         &self,
         other: &Self,
@@ -245,7 +246,7 @@ impl Agent {
         assert!(membership.replica.merge(outputs.send, true).await.unwrap());
     }
 
-    /// Waits until the agent sees so many members in this state.
+    /// Waits until the agent sees `count` members in `state`.
     pub(super) async fn sees(&self, count: usize, state: &str) {
         let seen = async {
             loop {
@@ -260,42 +261,42 @@ impl Agent {
         seen.unwrap_or_else(|_| panic!("never: {count} {state}"));
     }
 
-    /// Waits until it knows all of who may do what that another one knows.
+    /// Waits until this agent has the same access-control state as `other`.
     pub(super) async fn hears_of_access(&self, other: &Self) {
         let access =
             |agent: &Self| agent.node.membership().unwrap().replica.views().borrow().access.clone();
         until("both know the same rights", || access(self) == access(other)).await;
     }
 
-    /// Waits until so many followers follow the changes of its settings, beside its own consumers.
+    /// Waits until `count` clients watch the settings, not counting the agent's own consumers.
     pub(super) async fn is_watched_by(&self, count: usize) {
         until("the watchers are there", || self.node.changes().followers() == count + 1).await;
     }
 
-    /// The agent's temporary folder, which is removed with it.
+    /// Returns the agent's temporary directory, which is removed with it.
     pub(super) fn folder(&self) -> &std::path::Path {
         self.folder.path()
     }
 
-    /// Runs a command that must end well, with nothing on stdin.
+    /// Runs a command with empty stdin and asserts that it succeeds.
     pub(super) async fn do_it(&self, words: &str) -> Said {
         let said = self.run(words).await;
         assert_eq!(said.exit, peerage_proto::api::Exit::Done, "{words}: {said:?}");
         said
     }
 
-    /// Runs a command with nothing on stdin.
+    /// Runs a command with empty stdin.
     pub(super) async fn run(&self, words: &str) -> Said {
         self.run_with(words, "", Terminal::default()).await
     }
 
-    /// Runs a command. Words are divided by spaces.
+    /// Runs a command. Arguments are split at spaces.
     pub(super) async fn run_with(&self, words: &str, input: &str, terminal: Terminal) -> Said {
         let words: Vec<&str> = words.split(' ').filter(|word| !word.is_empty()).collect();
         run_on(&self.socket, &words, input, terminal).await
     }
 
-    /// Sends bytes and reads to the end of the answer.
+    /// Sends raw bytes and reads the whole response.
     pub(super) async fn send(&self, request: impl Into<Vec<u8>>) -> Reply {
         let (socket, request) = (self.socket.clone(), request.into());
         let exchange = move || exchange(UnixStream::connect(socket).unwrap(), &request);
@@ -307,8 +308,8 @@ impl Agent {
         self.send(request(line, &[], body)).await
     }
 
-    /// Sends a request, and returns the answer's status. It starts no blocking thread, which would
-    /// hold up tokio's paused clock.
+    /// Sends a request and returns the response status. Uses no blocking thread, which would stall
+    /// tokio's paused clock.
     pub(super) async fn ask_here(&self, line_and_body: &str) -> u16 {
         let mut words = line_and_body.splitn(3, ' ');
         let line = [words.next(), words.next()].map(Option::unwrap_or_default).join(" ");
@@ -320,7 +321,7 @@ impl Agent {
         answer.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or_default()
     }
 
-    /// Begins a stream and reads until it has told its first place; it stays open.
+    /// Opens a stream and reads up to its first event id. The stream stays open.
     pub(super) async fn open_stream(&self, line: &str) -> UnixStream {
         let (socket, request) = (self.socket.clone(), request(line, &[], ""));
         let open = move || {
@@ -346,14 +347,14 @@ impl Drop for Agent {
     }
 }
 
-/// Declines calls as a mesh does that does not know what they are.
+/// Declines all calls, like a mesh that does not know the stream kind.
 async fn know_no(mut calls: Calls) {
     while let Some(call) = calls.next().await {
         call.decline(StreamCode::UnknownKind);
     }
 }
 
-/// Puts an agent together, as the daemon does, on a disk in memory and a port of loopback.
+/// Assembles an agent like the daemon does, on an in-memory disk and a loopback port.
 async fn assembled(name: &str, place: KeyPlace) -> (Assembled, LinksHandle, Store) {
     let backups = place.folder.join("backup");
     let (store, owner) = Store::over(MemoryDisk::default(), backups);

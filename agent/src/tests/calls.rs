@@ -1,4 +1,4 @@
-//! Any node for all nodes: what is asked of one through another.
+//! Tests of API calls that one node forwards to another.
 
 use peerage_proto::api::Exit;
 use tokio::time::{Duration, Instant};
@@ -16,7 +16,7 @@ async fn what_only_another_node_knows_is_told_through_this_one() {
     let links = first.do_it("--node PVE-2 links --json").await.json();
     assert_eq!(links["peers"][0]["name"], "pve-1");
 
-    // The acting node writes, and tells through whom it was asked.
+    // The target node performs the write, and records which node forwarded it.
     first.do_it("--node pve-2 settings set a x=1 --wait all").await;
     let history = first.do_it("settings history a --json").await.json();
     assert_eq!(history[0]["writer"], "pve-2");
@@ -26,7 +26,8 @@ async fn what_only_another_node_knows_is_told_through_this_one() {
     let reply = first.ask("GET /api/v1/nodes/pve-2/members", "").await;
     assert!(reply.head.contains("x-peerage-node: pve-2"), "{reply:?}");
     assert_eq!(reply.json().as_array().unwrap().len(), 2);
-    // What the other node says of its connection is not passed on, or each call would end the caller's.
+    // The target's `Connection` header is not passed on, or each call would close the caller's
+    // connection.
     let line = "GET /api/v1/nodes/pve-2/status HTTP/1.1\r\nhost: x\r\n\r\n";
     let last = "GET /api/v1/status HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
     let both = first.send(format!("{line}{last}")).await;

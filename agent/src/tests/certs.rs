@@ -1,5 +1,5 @@
-//! Certificates by commands and by pages, with the Data Center's own CA. The tests with ACME need a real CA, and are
-//! among those of whole agents.
+//! Tests of certificates through the CLI and the web UI, with the internal CA. The ACME tests need
+//! a real CA and are among the system tests.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -36,8 +36,9 @@ async fn a_certificate_is_followed_to_all_nodes_renewed_on_one_and_removed() {
     assert_eq!(first.run("cert show db").await.exit, Exit::NotFound);
 }
 
-/// A member heard of the CA a moment before it was given the key of the first secret. It called its certificate
-/// failing, and `cert add` on the other node exited with 1.
+/// A member may learn of the CA just before it receives the key that decrypts the first secret. It
+/// must not report its certificate as failing, which would make `cert add` on the other node exit
+/// with 1.
 #[tokio::test]
 async fn a_member_that_is_about_to_get_the_key_of_the_ca_reports_no_failure() {
     let (first, second) = Agent::pair().await;
@@ -149,7 +150,7 @@ async fn the_folders_of_three_programs_are_recognised_and_imported() {
         shows(&agent, &format!("cert show {}", expected[0]), "all done").await;
     }
 
-    // A key that belongs to another certificate keeps only its own certificate out.
+    // A mismatched key fails only the import of its own certificate.
     let broken = root.join("certbot/live/broken");
     lay(&broken, "fullchain.pem", "privkey.pem");
     lay(&broken, "other.pem", "privkey.pem");
@@ -232,7 +233,7 @@ async fn with_ca() -> Agent {
     agent
 }
 
-/// Repeats a command until it says this.
+/// Repeats a command until its output contains `text`.
 async fn shows(agent: &Agent, words: &str, text: &str) {
     let begun = tokio::time::Instant::now();
     loop {
@@ -245,7 +246,7 @@ async fn shows(agent: &Agent, words: &str, text: &str) {
     }
 }
 
-/// A chain and its key, in PEM.
+/// Returns a self-signed chain and its key, in PEM.
 pub(super) fn self_signed() -> (String, String) {
     let made = rcgen::generate_simple_self_signed(["shop.example.org".to_owned()]).unwrap();
     (made.cert.pem(), made.signing_key.serialize_pem())

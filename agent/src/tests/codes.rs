@@ -1,4 +1,4 @@
-//! One-time codes beside the password: needed once they are in force, and each good once, on all nodes.
+//! Tests of TOTP: once enabled, a code is required, and each code is valid once across all nodes.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -16,7 +16,7 @@ fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_millis() as u64
 }
 
-/// Has ada show codes; returns the key of her app and the recovery codes.
+/// Enables TOTP for ada. Returns her key and the recovery codes.
 async fn with_codes(agent: &Agent) -> (CodeKey, Vec<String>) {
     let add = "user add ada --password-stdin";
     agent.run_with(add, &format!("{PASSWORD}\n"), Terminal::default()).await;
@@ -36,12 +36,13 @@ async fn with_codes(agent: &Agent) -> (CodeKey, Vec<String>) {
     (key, recovery)
 }
 
-/// The code that the app shows next, for the one of now was used to set it up. It counts already.
+/// Returns the code of the next time step, which is already accepted. The current one was used for
+/// enrolment.
 fn next_code(key: &CodeKey) -> String {
     key.code_at(now_ms() + 30_000)
 }
 
-/// What the sign-in page sends with a code.
+/// Returns the sign-in form with a code.
 fn form(code: &str) -> String {
     format!("{FORM}&code={}", code.replace(' ', "+"))
 }
@@ -70,13 +71,13 @@ async fn a_code_is_needed_and_counts_once_on_all_nodes() {
     let events = first.do_it("events --json").await.out;
     assert!(events.contains("a recovery code (9 are left)"), "{events}");
 
-    // On a host somebody can always help.
+    // An administrator on a host can always disable TOTP.
     first.do_it("user totp ada --off").await;
     first.sign_in(FORM).await.expect("the password is enough again");
 }
 
-/// Both nodes look, see that the code was not used, and let somebody in: so it was before each of them
-/// asked the other.
+/// Guards against a race in which both nodes see the code as unused and accept it. Each must check
+/// with the other.
 #[tokio::test]
 async fn two_nodes_that_are_shown_one_code_at_the_same_moment_do_not_both_take_it() {
     let (first, second) = Agent::pair().await;

@@ -1,4 +1,4 @@
-//! What the commands promise to people and to scripts.
+//! Tests of the CLI's contract with users and scripts.
 
 use peerage_proto::api::Exit;
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use super::{Page, run_on, until};
 use crate::cli::{self, CommandLine, Console, Terminal};
 use crate::daemon::BACKUPS;
 
-/// A terminal at which a person sits.
+/// An interactive terminal on all three streams.
 pub(super) const TERMINAL: Terminal = Terminal { out: true, err: true, input: true };
 
 #[tokio::test]
@@ -190,7 +190,7 @@ async fn a_watch_of_the_members_tells_changes_only() {
     let state = |list: &Value| list[1]["state"].as_str().map(str::to_owned);
     let story = async {
         until("the members are told", || !lists().is_empty()).await;
-        // The keeper of the guests follows them, too.
+        // The guest inventory replicator also follows the events.
         until("the events are followed", || agent.node.happenings().followers() == 2).await;
         other.stop().await;
         let is_down = || lists().last().and_then(state).as_deref() == Some("down");

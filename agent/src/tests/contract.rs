@@ -1,4 +1,5 @@
-//! Every operation answers. The tests walk the table, so that none is left out.
+//! Checks that every API operation responds. The tests iterate over the operation table, so none is
+//! missed.
 
 use std::pin::Pin;
 use std::thread;
@@ -15,8 +16,8 @@ use super::example::{Examples, example};
 use crate::api;
 use crate::cli::Client;
 
-/// The operations that succeed only with a CA or with the hands. Here they must say why not; the tests of
-/// certificates on whole agents see them succeed.
+/// The operations that need a CA or the privileged helper to succeed. Here they must fail with a
+/// reason; the system tests of certificates cover their success.
 const NEED_MORE: [&str; 6] = [
     "POST acme/accounts/{name}",
     "PATCH acme/accounts/{name}",
@@ -29,12 +30,12 @@ const NEED_MORE: [&str; 6] = [
 #[test]
 fn every_operation_answers_on_a_member_or_on_a_node_that_belongs_nowhere() {
     type Check = fn() -> Pin<Box<dyn Future<Output = ()>>>;
-    // Each future is made in a frame of its own: all of them together overflow the stack.
+    // Create each future in its own stack frame: together they would overflow the stack.
     macro_rules! each {
         ($($operation:ty),*) => { [$((|| Box::pin(answers::<$operation>())) as Check),*] };
     }
     let checks = operations!(each);
-    // Each check starts a cluster of its own, so two threads share them.
+    // Each check starts its own cluster, so split them across two threads.
     thread::scope(|scope| {
         for half in checks.chunks(checks.len().div_ceil(2)) {
             scope.spawn(move || {
@@ -67,7 +68,7 @@ fn no_two_operations_have_one_path_and_method_and_all_that_a_path_names_is_a_fie
     assert!(seen.contains(&("GET", "status")));
 }
 
-/// Asks for an operation in a fresh Data Center of two members.
+/// Calls an operation in a fresh cluster of two members.
 async fn answers<O: Operation<Answer: Asked>>()
 where
     api::Agent: api::Serve<O>,
@@ -86,8 +87,8 @@ where
                 "{what}: {error:?}"
             );
         }
-        // An operation that leads into a Data Center is refused to a member, so a standalone agent
-        // is asked.
+        // A member rejects operations that create or join a cluster, so retry on a standalone
+        // agent.
         Err(error) if error.code == ErrorCode::Refused => {
             let alone = Agent::start().await;
             let answered = ask::<O>(&alone, &examples).await;
@@ -97,7 +98,7 @@ where
     }
 }
 
-/// The commands that make what an operation on certificates names.
+/// Returns the commands that create the objects that a certificate operation refers to.
 fn prerequisites(what: &str) -> &'static [&'static str] {
     match what {
         "GET ca" | "POST ca/rotate" => &["ca init"],
@@ -117,7 +118,7 @@ async fn ask<O: Operation<Answer: Asked>>(
     O::Answer::ask::<O>(agent, &example(examples)).await
 }
 
-/// An answer that a test can ask for, whatever its shape.
+/// A response shape that a test can request.
 trait Asked: Shape + api::Form {
     async fn ask<O: Operation<Answer = Self>>(
         agent: &Agent,
@@ -156,7 +157,7 @@ impl Asked for Raw {
 }
 
 impl<T: Item> Asked for Streamed<T> {
-    /// The first item that is told once something happens.
+    /// Returns the first item of the stream after a change.
     async fn ask<O: Operation<Answer = Self>>(agent: &Agent, operation: &O) -> Result<T, ApiError> {
         let mut items = Client::new(&agent.socket).follow(operation).await?;
         agent.do_it("settings set storages/nas1 size=3").await;

@@ -1,11 +1,11 @@
-//! What one member did is listed by its signatures, and taken back on another.
+//! Tests of the audit log: a member's signed changes are listed, and reverted from another node.
 
 use peerage_proto::api::Exit;
 use serde_json::{Value, json};
 
 use super::agent::Agent;
 
-/// Two members: on the second one somebody writes what should not be there.
+/// Starts two members, and makes malicious changes on the second, compromised one.
 async fn owned() -> (Agent, Agent) {
     let (honest, owned) = Agent::pair().await;
     for words in ["dns/lan server=10.0.0.1 port=53", "dns/wan server=10.0.0.2"] {

@@ -1,4 +1,4 @@
-//! A request of each operation, made of what its fields are called.
+//! Builds an example request for each operation, from the names of its fields.
 
 use std::net::UdpSocket;
 
@@ -34,7 +34,7 @@ pub(super) struct Examples {
 }
 
 impl Examples {
-    /// Makes these values on two members of one Data Center.
+    /// Creates these values on two members of one cluster.
     pub(super) async fn of(first: &Agent, second: &Agent) -> Self {
         let token = second.do_it("invite --uses any").await.out.trim().to_owned();
         let invite = first.do_it("invite --json").await.json();
@@ -83,7 +83,7 @@ impl Examples {
         }
     }
 
-    /// What a field of this name may be in this operation; `None` where its default will do.
+    /// Returns an example value for a field of an operation, or `None` if its default will do.
     fn field(&self, operation: &str, name: &str) -> Option<Value> {
         let (is_access, is_new) = (operation.starts_with("access/"), !operation.contains('{'));
         Some(match name {
@@ -128,7 +128,7 @@ impl Examples {
             "identity" => json!(true),
             "part" => json!(self.backup),
             "at" if operation.starts_with("restore") => json!(0),
-            // All is as it will be then.
+            // A time in the future, so that nothing is reverted.
             "at" if operation == "revert" => json!("2099-01-02T03:04:05Z"),
             "follow" => json!(false),
             _ => return None,
@@ -136,7 +136,7 @@ impl Examples {
     }
 }
 
-/// A request of this operation.
+/// Builds an example request for an operation.
 pub(super) fn example<O: Operation>(examples: &Examples) -> O {
     let mut fields = Map::new();
     let least: O = loop {

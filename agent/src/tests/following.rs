@@ -1,4 +1,4 @@
-//! What a follower is told over an agent that is away for a while, and over a gap.
+//! Tests of `settings watch` across an agent outage and across a gap.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -14,7 +14,7 @@ use super::{Page, until};
 use crate::cli::{self, CommandLine, Console, Terminal};
 use crate::daemon::BACKUPS;
 
-/// The size of a value of which the agent keeps four in memory for its followers.
+/// A value size at which the agent buffers four changes for its watchers.
 const LARGE_BYTES: usize = 900_000;
 
 #[tokio::test]
@@ -33,7 +33,7 @@ async fn a_watch_goes_on_where_it_was_when_the_agent_comes_back() {
         agent.is_watched_by(1).await;
         agent.do_it("settings set a x=1").await;
         until("the first change is told", || out.text().lines().count() == 1).await;
-        // The agent has closed its socket, and a change comes meanwhile.
+        // Make a change while the agent's socket is closed.
         agent.hang_up().await;
         agent.ask_inside(set(json!(2))).await;
         agent.serve().await;
@@ -78,7 +78,7 @@ async fn a_watch_that_missed_changes_tells_the_gap_and_ends_with_1_unless_it_is_
         until("each has a place", || watches.iter().all(has_begun)).await;
         let from = agent.node.changes().latest();
         agent.hang_up().await;
-        // Before it is back, eight changes are made; the agent keeps the last five.
+        // Make eight changes during the outage. The agent buffers the last five.
         for letter in ["a", "b", "c", "d", "e", "f", "g"] {
             agent.ask_inside(set(json!(letter.repeat(LARGE_BYTES)))).await;
         }
@@ -106,11 +106,11 @@ async fn a_watch_that_missed_changes_tells_the_gap_and_ends_with_1_unless_it_is_
     }
 }
 
-/// A command that watches, with what it said and how it ended.
+/// A running watch command, with its output and exit code.
 struct Watch {
     words: &'static str,
     terminal: Terminal,
-    /// Whether it is to go on over a gap.
+    /// Whether it is expected to continue after a gap.
     goes_on: bool,
     out: Page,
     err: Page,
@@ -132,7 +132,8 @@ impl Watch {
     }
 }
 
-/// Whether the page ends with the last change, which is short. Of a long page only the end is read.
+/// Returns whether the output ends with the last change, which is short. Only the tail of the
+/// output is read.
 fn told_last(page: &Page) -> bool {
     let text = page.0.lock().unwrap();
     let end = String::from_utf8_lossy(&text[text.len().saturating_sub(500)..]).into_owned();

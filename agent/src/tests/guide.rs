@@ -1,4 +1,4 @@
-//! The topics of the guide that list what the program has are made of the program.
+//! Generates the reference topics of the guide from the code, and checks that they are up to date.
 
 use std::path::Path;
 
@@ -10,13 +10,13 @@ use crate::cli::CommandLine;
 use crate::guide::{TOPICS, Topic};
 use crate::monitoring::{METRICS, Metric};
 
-/// The variable with which a topic is written anew where it does not say what it should.
+/// The environment variable that makes these tests rewrite the generated files.
 const WRITE: &str = "PEERAGE_WRITE_GUIDE";
 
-/// Checks that a topic is this text.
+/// Asserts that a topic has exactly this text.
 ///
 /// # Panics
-/// It is another.
+/// If it differs.
 fn says(topic: &str, text: &str) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("guide/{topic}.md"));
     if std::env::var_os(WRITE).is_some() {
@@ -41,7 +41,7 @@ fn the_guide_lists_every_command_with_its_options() {
     says("commands", &text);
 }
 
-/// The manual page, for roff: all commands on one page.
+/// The manual page, in roff, with all commands on one page.
 #[test]
 fn the_manual_page_tells_every_command() {
     let mut root = CommandLine::command();
@@ -95,7 +95,7 @@ fn manual_options<'a>(options: impl Iterator<Item = &'a Arg>, page: &mut String)
     }
 }
 
-/// A text as roff reads it: no line begins with a dot or an apostrophe, and a hyphen stays one.
+/// Escapes text for roff: no line starts with a dot or an apostrophe, and hyphens stay hyphens.
 fn roff(text: &str) -> String {
     let text = text.replace('\\', "\\e").replace('-', "\\-");
     let line = |line: &str| match line.trim_start() {
@@ -106,14 +106,14 @@ fn roff(text: &str) -> String {
     text.lines().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// Tells of a command, or of those below it.
+/// Appends the documentation of a command and its subcommands.
 fn describe(command: &Command, text: &mut String) {
     let deeper: Vec<_> = command.get_subcommands().collect();
     let says = command.get_long_about().or(command.get_about()).unwrap_or_default().to_string();
     let says = says.trim_end_matches('.');
     let name = command.get_bin_name().unwrap_or_default();
     *text += &format!("\n## {name}\n\n{says}.\n");
-    // A command that only leads to others has no options of its own.
+    // A command that only groups subcommands has no options of its own.
     if !command.is_subcommand_required_set() {
         let usage = command.clone().render_usage().to_string();
         let usage = usage.trim_start_matches("Usage: ").lines().next().unwrap_or_default();
@@ -189,7 +189,7 @@ fn the_guide_lists_the_fields_of_every_section() {
     says("sections", &text);
 }
 
-/// A table of fields.
+/// Renders a Markdown table of fields.
 fn fields(fields: &[FieldInfo]) -> String {
     let row = |field: &FieldInfo| {
         let marks =

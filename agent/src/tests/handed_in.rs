@@ -1,4 +1,4 @@
-//! What people and their tools hand in: values as they are typed, files as they come.
+//! Tests of input handling: values as typed, and files from any system.
 
 use peerage_proto::api::Exit;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! HTTPS as a browser or a program speaks it to the agents of these tests.
+//! An HTTPS client for the test agents, acting as a browser or an API client.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio_rustls::client::TlsStream;
 use super::agent::Agent;
 use super::{DEADLINE, Reply, reply, request};
 
-/// Takes any certificate: these tests are not about whom a browser trusts.
+/// Accepts any certificate: these tests are not about certificate trust.
 #[derive(Debug)]
 struct Anyone(CryptoProvider);
 
@@ -56,12 +56,12 @@ impl ServerCertVerifier for Anyone {
 }
 
 impl Agent {
-    /// A connection to the agent's pages.
+    /// Connects to the agent's web UI.
     pub(super) async fn connect(&self) -> TlsStream<TcpStream> {
         self.connect_from(Ipv4Addr::LOCALHOST, &[]).await
     }
 
-    /// A connection from this address of loopback, which offers these protocols.
+    /// Connects from this loopback address, offering these ALPN protocols.
     pub(super) async fn connect_from(
         &self,
         address: Ipv4Addr,
@@ -88,26 +88,26 @@ impl Agent {
         let exchange = async {
             stream.write_all(&request(line, headers, body)).await.unwrap();
             let mut answer = Vec::new();
-            // A server may end the connection without a goodbye of TLS.
+            // A server may close the connection without a TLS `close_notify`.
             let _ = stream.read_to_end(&mut answer).await;
             reply(&answer)
         };
         tokio::time::timeout(DEADLINE, exchange).await.expect("an answer in time")
     }
 
-    /// Sends a request over HTTPS for whom this header names.
+    /// Sends a request over HTTPS with the authentication header `who`.
     pub(super) async fn ask_with(&self, line: &str, who: &str, body: &str) -> Reply {
         self.browse(line, &[who], body).await
     }
 
-    /// Signs in by a link, as root; returns the header that shows it.
+    /// Signs in as root with a link. Returns the cookie header.
     pub(super) async fn signed_in(&self) -> String {
         let url = self.do_it("ui --json").await.json()["url"].as_str().unwrap().to_owned();
         let secret = url.split('#').nth(1).unwrap().to_owned();
         self.sign_in(&format!("link={secret}")).await.expect("the link is good")
     }
 
-    /// Sends the form of the sign-in page; returns the header that shows the ticket.
+    /// Submits the sign-in form. Returns the cookie header with the ticket.
     pub(super) async fn sign_in(&self, form: &str) -> Result<String, Reply> {
         let kind = "content-type: application/x-www-form-urlencoded";
         let reply = self.browse("POST /sign-in", &[kind], form).await;
@@ -118,7 +118,7 @@ impl Agent {
         }
     }
 
-    /// The header of a new token of a user.
+    /// Creates a token for a user and returns its `Authorization` header.
     pub(super) async fn bearer(&self, name: &str, user: &str, scope: &str) -> String {
         let words = format!("token create {name} --user {user} --scope {scope}");
         format!("authorization: Bearer {}", self.do_it(&words).await.out.trim())

@@ -1,4 +1,4 @@
-//! The commands that rename members, accept them, and take them out.
+//! Tests of the commands that rename, accept and remove members.
 
 use peerage_proto::api::Exit;
 use serde_json::Value;
@@ -68,7 +68,7 @@ async fn on_a_terminal_removing_a_member_that_lives_asks_and_elsewhere_it_does_a
     for (words, input, exit) in [
         ("remove pve-2".to_owned(), "n\n", Exit::Refused),
         (format!("remove {start}"), "\n", Exit::Refused),
-        // Names and ids match in any case of their letters.
+        // Names and ids match case-insensitively.
         ("remove PVE-2".to_owned(), "n\n", Exit::Refused),
         (format!("remove {}", start.to_uppercase()), "n\n", Exit::Refused),
         ("remove pve-9".to_owned(), "", Exit::NotFound),
@@ -84,7 +84,8 @@ async fn on_a_terminal_removing_a_member_that_lives_asks_and_elsewhere_it_does_a
         assert_eq!(agent.run_with(words, "", TERMINAL).await.exit, Exit::Done, "{words}");
     }
     let _fourth = agent.with_member("pve-4").await;
-    // Nobody is there to ask. It is the fourth that this node removes, and it lives.
+    // There is no terminal to ask. This is the fourth removal by this node, and the member is
+    // alive.
     let fourth = agent.run("remove pve-4").await;
     assert!(fourth.exit == Exit::Refused && fourth.err.contains("members confirm"), "{fourth:?}");
 

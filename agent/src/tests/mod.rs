@@ -1,5 +1,5 @@
-//! The command line, its client, HTTP and the socket, end to end over real agents, whose disks are
-//! memory and whose network is loopback.
+//! End-to-end tests of the CLI, its client, HTTP and the socket against real in-process agents,
+//! with in-memory disks and a loopback network.
 
 mod agent;
 mod calls;
@@ -38,10 +38,10 @@ use crate::access::HostUser;
 use crate::cli::{self, CommandLine, Console, Terminal};
 use crate::daemon::BACKUPS;
 
-/// How long anything here may take.
+/// Timeout for every wait in these tests.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// What a command said, and how it ended.
+/// The output and exit code of a command.
 #[derive(Debug)]
 struct Said {
     exit: Exit,
@@ -68,7 +68,7 @@ async fn run_on(socket: &Path, words: &[&str], input: &str, terminal: Terminal) 
     Said { exit, out: out.text(), err: err.text() }
 }
 
-/// Something to write on, and to read what was written while it is being written.
+/// A shared output buffer that can be read while it is being written.
 #[derive(Debug, Clone, Default)]
 struct Page(Arc<Mutex<Vec<u8>>>);
 
@@ -88,7 +88,7 @@ impl Write for Page {
     }
 }
 
-/// An HTTP answer.
+/// An HTTP response.
 #[derive(Debug)]
 struct Reply {
     status: u16,
@@ -119,13 +119,13 @@ fn exchange(mut stream: UnixStream, request: &[u8]) -> Reply {
     reply(&answer)
 }
 
-/// Reads an HTTP answer.
+/// Parses an HTTP response.
 fn reply(answer: &[u8]) -> Reply {
-    // A file may hold any bytes.
+    // The body of a download may contain any bytes.
     let answer = String::from_utf8_lossy(answer);
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-    // A ticket has letters of both cases.
+    // Lowercase only the header names: tickets are case-sensitive.
     let lines = head.lines().map(|line| match line.split_once(':') {
         Some((name, value)) => format!("{}:{value}", name.to_ascii_lowercase()),
         None => line.to_owned(),
@@ -135,7 +135,7 @@ fn reply(answer: &[u8]) -> Reply {
     Reply { status: status.unwrap_or_else(|| panic!("no status in {answer:?}")), head, body }
 }
 
-/// The chunks of a body in one (RFC 9112, section 7.1).
+/// Decodes a chunked body (RFC 9112, section 7.1).
 fn joined(mut chunks: &str) -> String {
     let mut body = String::new();
     while let Some((size, rest)) = chunks.split_once("\r\n") {
@@ -146,13 +146,13 @@ fn joined(mut chunks: &str) -> String {
     body
 }
 
-/// Returns the name by which an agent calls the user who runs the tests.
+/// Returns the name that an agent uses for the user who runs the tests.
 fn own_name() -> String {
     let uid = rustix::process::geteuid().as_raw();
     HostUser::of(uid).map_or_else(|| format!("uid {uid}"), |user| user.name)
 }
 
-/// Polls until it holds.
+/// Polls until the condition holds.
 async fn until(what: &str, holds: impl Fn() -> bool) {
     let poll = async {
         while !holds() {

@@ -1,4 +1,4 @@
-//! What HTTP promises to programs that speak it themselves.
+//! Tests of the HTTP API's contract with programs that use it directly.
 
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -133,8 +133,7 @@ async fn a_body_that_is_too_long_is_refused_and_its_sender_gets_to_read_why() {
     assert_eq!(agent.ask("GET /api/v1/status", "").await.json()["datacenter"], json!(null));
 }
 
-/// The agent once waited for such a body without end, and its connection held a place that nobody
-/// else could use.
+/// Without this timeout, a stalled request would hold a connection slot forever.
 #[tokio::test(start_paused = true)]
 async fn a_body_that_does_not_come_is_waited_for_half_a_minute() {
     let agent = Agent::start().await;
@@ -149,10 +148,10 @@ async fn a_body_that_does_not_come_is_waited_for_half_a_minute() {
     assert_eq!(agent.ask_here("GET /api/v1/status").await, 200);
 }
 
-/// A size that a document may have, and that a socket does not buffer.
+/// A valid document size that exceeds the socket buffer.
 const LARGE: usize = 1_000_000;
 
-/// An answer that was not read once held its connection for as long as the reader liked.
+/// Without this timeout, a client that does not read would hold its connection forever.
 #[tokio::test(start_paused = true)]
 async fn who_does_not_read_an_answer_is_cut_off_after_half_a_minute() {
     let agent = Agent::start().await;
@@ -205,7 +204,7 @@ async fn a_stream_resumes_behind_the_last_id() {
     let (agent, _other) = Agent::pair().await;
     let all = agent.ask("GET /api/v1/events?follow=false", "").await;
     assert!(all.head.contains("content-type: text/event-stream"), "{all:?}");
-    // The place where it begins is told first, without data.
+    // The starting position is sent first, as an id without data.
     let told = |text: &str| -> Vec<(String, bool)> {
         let events = text.split("\n\n").filter_map(|event| event.strip_prefix("id: "));
         let parts = events.map(|event| event.split_once('\n').unwrap_or((event, "")));

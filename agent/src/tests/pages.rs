@@ -1,4 +1,4 @@
-//! The pages as a person uses them with forms alone: from two fresh nodes to one Data Center.
+//! Tests of the web UI through plain forms, starting from two fresh nodes that form a cluster.
 
 use super::Reply;
 use super::agent::Agent;
@@ -6,7 +6,7 @@ use super::agent::Agent;
 const FORM: &str = "content-type: application/x-www-form-urlencoded";
 
 impl Agent {
-    /// Sends a form of a page.
+    /// Submits a form.
     pub(super) async fn post(&self, path: &str, who: &str, form: &str) -> Reply {
         self.browse(&format!("POST {path}"), &[FORM, who], form).await
     }
@@ -16,7 +16,7 @@ impl Agent {
     }
 }
 
-/// The text between two others.
+/// Returns the text between two markers.
 fn between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
     let rest = text.split_once(before).unwrap_or_else(|| panic!("{before:?} is not in {text}")).1;
     rest.split_once(after).unwrap().0
@@ -35,7 +35,7 @@ async fn two_fresh_nodes_become_one_data_center_by_clicking() {
     let back = first.page("/create", &here).await;
     assert!(back.status == 303 && back.head.contains("location: /"), "{back:?}");
 
-    // What was chosen stays in the form after a mistake.
+    // The form keeps its input after an error.
     let wrong = first.post("/join-information", &here, "uses=abc&names=db-*&apart=true").await;
     let kept = ["value=\"db-*\"", "value=\"abc\"", "name=\"apart\" value=\"true\" checked"];
     assert!(wrong.status == 400 && kept.iter().all(|k| wrong.body.contains(k)), "{wrong:?}");
@@ -45,7 +45,7 @@ async fn two_fresh_nodes_become_one_data_center_by_clicking() {
     let wrong = second.post("/join", &there, "token=peerage1-nonsense").await;
     assert!(wrong.status == 400 && wrong.body.contains("role=\"alert\""), "{wrong:?}");
 
-    // It comes in lines, as a terminal shows it.
+    // The token is wrapped, as a terminal would show it.
     let (start, end) = token.split_at(40);
     let checked = second.post("/join", &there, &format!("token={start}%0A++{end}")).await;
     assert!(
@@ -65,7 +65,7 @@ async fn two_fresh_nodes_become_one_data_center_by_clicking() {
         assert!(summary.contains("2 nodes") && summary.contains("pve-9"), "{summary}");
     }
 
-    // An invitation that was used up is not open any more; one that is open can be revoked.
+    // A used-up invitation is no longer listed as active, and an active one can be revoked.
     let made = first.post("/join-information", &here, "uses=any&names=pve-*").await;
     let id = between(&made.body, "name=\"id\" value=\"", "\"").to_owned();
     let revoked = first.post("/join-information/revoke", &here, &format!("id={id}")).await;
@@ -158,7 +158,7 @@ async fn who_signed_in_by_a_link_of_the_host_stays_signed_in_when_the_node_leave
     let again = agent.post("/leave", &stays, &format!("typed={name}")).await;
     assert!(again.status == 303 && again.head.contains("location: /"), "{again:?}");
 
-    // The ticket of before holds no more, and a node without users asks for no password.
+    // The old ticket is no longer valid, and a node without users does not ask for a password.
     let former = agent.page("/sign-in", &who).await.body;
     assert!(former.contains("You were signed out") && !former.contains("notice bad"), "{former}");
     assert!(former.contains("name=\"link\"") && !former.contains("name=\"password\""), "{former}");

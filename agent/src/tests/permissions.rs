@@ -1,4 +1,4 @@
-//! Limits of tokens and sessions, and the names of documents that a caller may not read.
+//! Tests of token and session limits, and that the names of unreadable documents do not leak.
 
 use std::time::Duration;
 
@@ -130,7 +130,7 @@ async fn forwarded_stream_delivers_nothing_after_its_session_has_ended() {
     let (first, second) = Agent::pair().await;
     add_ada(&first, "Auditor").await;
     second.hears_of_access(&first).await;
-    // The session ends on the node that forwards, and then on the node that answers.
+    // End the session on the forwarding node, then on the target node.
     for (ender, path) in [(&first, "after-a"), (&second, "after-b")] {
         let session = sign_in_ada(&first, PASSWORD).await;
         let mut stream = first.connect().await;
@@ -150,8 +150,8 @@ async fn forwarded_stream_delivers_nothing_after_its_session_has_ended() {
     }
 }
 
-/// Two nodes with documents whose names contain [`HIDDEN`], and the token of a user who may do
-/// everything except read or write those.
+/// Starts two nodes, and returns the token of a user who may do everything except read or write
+/// documents whose names contain [`HIDDEN`].
 async fn with_hidden_documents() -> (Agent, Agent, String) {
     let (first, second) = Agent::pair().await;
     add_ada(&first, "Operator").await;
@@ -250,7 +250,7 @@ async fn events_and_notices_name_no_hidden_document() {
         for line in [format!("GET {path}"), format!("GET nodes/pve-2/{path}")] {
             let reply = ask(&first, &who, &line, Value::Null).await;
             assert_eq!(reply.status, 200, "{line}: {reply:?}");
-            // Operators may list the grants, and the forbids spell out their paths.
+            // Operators may list the grants, and the deny rules contain their paths.
             let lines = reply.body.lines().filter(|line| !line.contains("\"kind\":\"access\""));
             leaks.extend(lines.filter(|it| it.contains(HIDDEN)).map(|it| format!("{line}: {it}")));
         }

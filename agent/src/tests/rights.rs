@@ -1,5 +1,5 @@
-//! Who may do what: every operation of the table, asked for by every kind of caller, on the socket,
-//! over HTTPS and through another node.
+//! The permission matrix: every operation, called by every kind of caller, on the socket, over
+//! HTTPS and through another node.
 
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -13,12 +13,12 @@ use super::agent::Agent;
 use super::example::{Examples, example};
 use super::{DEADLINE, Reply, exchange, request};
 
-/// Nobody's user and group on Linux.
+/// The uid and gid of `nobody` on Linux.
 const NOBODY: u32 = 65_534;
 
-/// What each operation takes, as people were told: the verb, and the path of the example that
-/// [`filled`] makes. `own` is the caller's own account, `any` any path where it has the verb. A new
-/// operation needs a row here.
+/// The documented privilege of each operation, and its path for the example that [`filled`] builds.
+/// `own` is the caller's own account, and `any` is any path on which the caller has the privilege.
+/// A new operation needs a row here.
 const TAKES: &[(&str, &str, &str, &str)] = &[
     ("GET", "status", "node.audit", "/nodes/self"),
     ("POST", "create", "dc.modify", "/"),
@@ -129,8 +129,8 @@ const TAKES: &[(&str, &str, &str, &str)] = &[
     ("DELETE", "access/sessions/{id}", "access.keys", "own"),
 ];
 
-/// The kinds of callers, with the rights that each has by its grants below: an oracle that is written
-/// by hand, and knows nothing of roles and paths but these.
+/// The kinds of callers. Their expected privileges are an independent oracle that knows only the
+/// roles and paths granted below.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Who {
     /// Role Administrator on /.
@@ -139,18 +139,18 @@ enum Who {
     Auditor,
     /// Role SettingsEditor on /settings/storages.
     Editor,
-    /// Nothing at all.
+    /// No grants.
     Newcomer,
-    /// Administrator on /, but settings are forbidden.
+    /// Administrator on /, but settings are denied.
     Barred,
-    /// A token of the administrator that only reads.
+    /// A read-only token of the administrator.
     Reader,
-    /// A process of the host that is neither root nor of the group.
+    /// A local process that is neither root nor in the group.
     Other,
 }
 
 impl Who {
-    /// Whether it has a verb on a path.
+    /// Returns whether this caller has a privilege on a path.
     fn may(self, verb: &str, on: &str) -> bool {
         let audits = verb.ends_with(".audit");
         let is_key = verb == "access.keys" || verb == "access.audit";
@@ -194,12 +194,12 @@ fn each_operation_takes_what_people_were_told() {
                 Resource::Access => on == "/access",
                 Resource::Account(_) => on == "/access/users/x",
                 Resource::Path(_) => on == "/settings/x",
-                // Where there is no such grant or token, its path is as far up as can be.
+                // A grant or token that does not exist resolves to the root path.
                 Resource::Grant(_) | Resource::Token(_) => on == "/",
             };
             assert!(is, "{method} {path}: {} and not {on}", operation.resource());
-            // `any` holds wherever the caller has the verb, so only an operation whose items or parts
-            // are checked one by one may ask for it.
+            // `any` passes if the caller has the privilege anywhere, so only an operation that
+            // checks each item or part may use it.
             let in_items = [Kind::Listed, Kind::Streamed].contains(&kind::<$operation>());
             assert!(in_items || !operation.parts().is_empty() || on != "any", "{path}");
         )* };
@@ -217,7 +217,7 @@ async fn the_truth_table_holds_over_https_and_through_another_node() {
     check_truth_table(false).await;
 }
 
-/// Asks for every operation as every kind of caller. Acting as another local user needs root.
+/// Calls every operation as every kind of caller. Acting as another local user needs root.
 async fn check_truth_table(with_local_user: bool) {
     let (first, second) = Agent::pair().await;
     for words in [
@@ -234,7 +234,8 @@ async fn check_truth_table(with_local_user: bool) {
     ] {
         first.do_it(words).await;
     }
-    // The sessions of users have all rights of theirs; a token cannot handle keys unless it says so.
+    // A session has all privileges of its user. A token cannot manage credentials unless its scope
+    // allows it.
     let mut callers = vec![(Who::Reader, first.bearer("reader", "ada", "read").await)];
     for (who, name) in [
         (Who::Administrator, "ada"),
@@ -252,7 +253,7 @@ async fn check_truth_table(with_local_user: bool) {
     second.hears_of_access(&first).await;
     let mut asked = 0;
     for (method, path, verb, on) in TAKES {
-        // A stream is asked for in a way that is refused after the rights are.
+        // Give streams an invalid query, which is rejected after the permission check.
         let query = match *path {
             "events" | "watch" | "guest-changes" => "?nonsense=1",
             "who-has" => "?what=x",
@@ -260,12 +261,12 @@ async fn check_truth_table(with_local_user: bool) {
             _ => "",
         };
         let path = filled(path) + query;
-        // The agent refuses who has the verb nowhere before it reads the body: this one is malformed,
-        // so that nothing is done.
+        // The agent rejects a caller who has the privilege nowhere before it reads the body. This
+        // body is malformed, so nothing is changed.
         let has_body = ["POST", "PATCH"].contains(method);
         let (on, body) = if has_body { ("any", "{") } else { (*on, "") };
         let expect = |who: Who, reply: &Reply, way: &str| {
-            // The sign-in link takes no field that could be malformed.
+            // The sign-in link has no field that could be malformed.
             let may = who.may(verb, on);
             assert_eq!(reply.status != 403, may, "{who:?} {way} {method} {path}: {reply:?}");
             if !may {
@@ -297,7 +298,8 @@ async fn check_truth_table(with_local_user: bool) {
     assert!(asked > 600, "{asked}");
 }
 
-/// A backup holds all settings, and with an identity the keys by which a host takes a node's place.
+/// A backup contains all settings and, with an identity, the keys that let a host take the node's
+/// place.
 #[tokio::test]
 async fn a_backup_is_for_those_who_may_see_all_of_it_and_its_keys_are_for_root() {
     let agent = Agent::founder().await;
@@ -313,7 +315,7 @@ async fn a_backup_is_for_those_who_may_see_all_of_it_and_its_keys_are_for_root()
     assert!(barred.status == 403 && barred.body.contains("settings.audit"), "{barred:?}");
 }
 
-/// Each verb that an operation takes is one that people can grant.
+/// Every privilege that an operation requires can be granted.
 #[test]
 fn what_operations_take_can_be_granted() {
     for (_, path, verb, _) in TAKES {
@@ -321,7 +323,7 @@ fn what_operations_take_can_be_granted() {
     }
 }
 
-/// A path with a word in place of each field.
+/// Returns the path with a value in place of each parameter.
 fn filled(path: &str) -> String {
     let path = path.replace("{engine}", "lxc");
     let words: Vec<&str> =
@@ -329,18 +331,18 @@ fn filled(path: &str) -> String {
     words.join("/")
 }
 
-/// Sends a request as a user without rights on this host.
+/// Sends a request as an unprivileged local user.
 async fn as_nobody(socket: &Path, line: &str, body: &str) -> Reply {
     let (stream, request) = (connection_of_nobody(socket).await, request(line, &[], body));
     tokio::task::spawn_blocking(move || exchange(stream, &request)).await.unwrap()
 }
 
-/// A connection that a user without rights on this host has made.
+/// Connects as an unprivileged local user.
 async fn connection_of_nobody(socket: &Path) -> UnixStream {
     assert!(rustix::process::geteuid().is_root(), "this test needs root");
     let socket = socket.to_owned();
     let connect = move || {
-        // A thread of its own, since only the thread that connects becomes someone else.
+        // Use a separate thread, since only the connecting thread changes its credentials.
         let thread = std::thread::spawn(move || {
             let (uid, gid) = (Uid::from_raw(NOBODY), Gid::from_raw(NOBODY));
             set_thread_groups(&[]).unwrap();
@@ -413,7 +415,7 @@ mod system {
         assert!(actor == "nobody" || actor == "uid 65534", "{history}");
     }
 
-    /// A connection once kept the policy of the time at which it was made, for as long as it was open.
+    /// An open connection must not keep the permissions that it had when it was made.
     #[tokio::test]
     async fn who_is_taken_out_of_the_group_may_do_no_more_from_the_next_call_on() {
         let (_folder, groups) = groups_file("peerage:x:64999:\n");
@@ -480,7 +482,7 @@ mod system {
         .await
         .unwrap();
         assert!(told.contains("storages/nas1") && !told.contains("dns"), "{told}");
-        // The reader's place also moves past the events that the reader is not shown.
+        // The stream position also advances past the events that are hidden from the reader.
         assert!(told.matches("\nid: ").count() > told.matches("\ndata: ").count(), "{told}");
     }
 
@@ -491,7 +493,7 @@ mod system {
         (folder, file)
     }
 
-    /// Sends a request on a connection that stays open; the answer's status.
+    /// Sends a request on a connection that stays open, and returns the response status.
     fn on_open(stream: &mut UnixStream, line: &str, body: &str) -> u16 {
         let length = body.len();
         let text = format!("{line} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}");

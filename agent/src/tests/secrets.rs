@@ -1,4 +1,4 @@
-//! Secrets in the settings: sealed wherever they lie, and shown to those who may see them.
+//! Tests of secrets in the settings: encrypted at rest, and revealed only to authorized users.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::agent::Agent;
 use super::certs::self_signed;
 
-/// How long a state may take to come.
+/// Timeout for waiting on a state.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 const CIFS: &str =
@@ -23,7 +23,8 @@ async fn set_password(agent: &Agent, password: &str) -> String {
     said.json()["changed"].to_string()
 }
 
-/// Waits until a member has the key. The first secret of all makes the members ask for it.
+/// Waits until a member can decrypt the password. Members request the key only once the first
+/// secret exists.
 async fn reveals(agent: &Agent, password: &str) {
     let words = "settings get storage/w1 password --reveal";
     let reads = async {
@@ -65,7 +66,7 @@ async fn a_secret_is_sealed_everywhere_and_opened_on_each_member() {
     let shown = format!("the secrets of storage/w1 were shown to {}", super::own_name());
     assert!(events.contains(&shown), "{events}");
 
-    // Whoever finds the disk of a node without its key reads nothing.
+    // The plaintext must not be anywhere on a node's disk.
     for agent in [&first, &second] {
         let mut folders = vec![agent.folder().to_owned()];
         while let Some(folder) = folders.pop() {
@@ -83,7 +84,7 @@ async fn a_secret_is_sealed_everywhere_and_opened_on_each_member() {
         }
     }
 
-    // What was exported comes back, and opens at its own place only.
+    // An exported secret can be imported again, but only at its original path.
     let export = first.do_it("settings export").await.out;
     let again = first.run_with("settings apply -f - --json", &export, Default::default()).await;
     assert_eq!(again.json()["changed"], json!(0), "{again:?}");
@@ -128,7 +129,7 @@ async fn what_a_removed_node_knew_is_listed_until_it_is_set_anew() {
     assert_eq!(set_password(&first, "hunter2").await, "false", "that one is known");
     assert_eq!(set_password(&first, "hunter3").await, "true");
     assert_eq!(first.do_it("settings secrets --json").await.json(), json!([]));
-    // To undo it is to have it on the list again.
+    // Reverting to the old secret puts it back on the list.
     let history = first.do_it("settings history storage/w1 --json").await.json();
     let stamp = history[1]["stamp"].as_str().unwrap();
     first.do_it(&format!("settings revert storage/w1 {stamp}")).await;
@@ -176,7 +177,7 @@ async fn eve(agent: &Agent, role: &str) -> String {
     agent.bearer("eve", "eve", "all").await
 }
 
-/// Writes a field as a write path would that knows nothing of approvals.
+/// Writes a field directly, bypassing the approval checks.
 async fn write_unchecked(agent: &Agent, path: &str, field: &str, value: Value) {
     let edit = Edit { set: [(field.parse().unwrap(), value)].into(), ..Edit::default() };
     let replica = agent.node.membership().unwrap().replica.clone();

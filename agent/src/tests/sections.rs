@@ -1,4 +1,4 @@
-//! Documents in sections: checked at each write, by the command line, over HTTP and on the page alike.
+//! Tests of section schemas: every write is validated, whether from the CLI, HTTP or the web UI.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -226,7 +226,7 @@ async fn documents_of_ones_own_are_checked_by_the_schema_above_them() {
         "{refused:?}"
     );
 
-    // What is written together with the schema is held against it, too.
+    // Documents written together with the schema are validated against it too.
     let schema = json!({"properties": {"address": {"format": "ipv4"}}, "required": ["address"]});
     let both = |address| {
         json!([
@@ -240,7 +240,7 @@ async fn documents_of_ones_own_are_checked_by_the_schema_above_them() {
 
     let said = agent.run("settings set custom/printers/new colour=red").await;
     assert!(said.err.contains("address is missing"), "{said:?}");
-    // What was there stays, shows what is wrong, and can be made better step by step.
+    // An existing invalid document stays, reports its violations, and can be fixed step by step.
     let old = agent.run("settings get custom/printers/old --json").await.json();
     assert!(old["faults"][0].as_str().unwrap_or_default().contains("address is missing"), "{old}");
     agent.do_it("settings set custom/printers/old colour=blue").await;
@@ -260,7 +260,7 @@ async fn a_section_a_type_and_a_field_of_a_newer_version_pass_through_and_are_sh
     for (path, field) in newer {
         let shown = third.do_it(&format!("settings get {path} --json")).await.json();
         assert_eq!(shown["fields"], json!({field: "novel", "comment": "older"}));
-        // An unknown section cannot be told from a free document.
+        // An unknown section is indistinguishable from a free-form document.
         assert_eq!(
             shown["faults"].to_string().contains("a newer version"),
             path != "beams/b1",

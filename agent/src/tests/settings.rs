@@ -1,4 +1,4 @@
-//! The commands that read and write the settings.
+//! Tests of the commands that read and write the settings.
 
 use peerage_proto::api::Exit;
 use peerage_proto::api::settings::{ListConflicts, SetFields};
@@ -59,8 +59,8 @@ async fn a_wait_that_is_not_reached_ends_with_6_and_names_who_is_missing() {
     assert_eq!(agent.run("settings get a x").await.out, "2\n", "it is done here all the same");
 }
 
-/// A value that was already there was once sent to nobody until something else was written, so a
-/// second run of the same command waited in vain.
+/// A write that changes nothing must still be confirmed by the other nodes, or a repeated command
+/// with `--wait` would time out.
 #[tokio::test]
 async fn what_stands_there_already_is_confirmed_by_the_others_too() {
     let (agent, _other) = Agent::pair().await;
@@ -113,7 +113,7 @@ async fn what_was_exported_can_be_applied_and_writes_only_what_differs() {
     assert_eq!(agent.run("settings apply -f /no/such/file").await.exit, Exit::Usage);
 }
 
-/// The agent once wrote the documents before a wrong one, and not the documents behind it.
+/// Guards against a partial write of the documents that precede the invalid one.
 #[tokio::test]
 async fn of_a_file_with_one_wrong_document_nothing_is_written() {
     let agent = Agent::founder().await;
@@ -210,7 +210,7 @@ async fn conflicts_show_both_edits_and_the_whole_change_that_lost() {
         set: [("size".to_owned(), json!(value)), ("by".to_owned(), json!(value % 2))].into(),
         ..SetFields::default()
     };
-    // Both members write before either hears of the other's write. Should one be faster, they try
+    // Both members write concurrently. If one write arrives before the other is made, they try
     // again.
     let contested = async {
         for value in (0..).step_by(2) {

@@ -1,4 +1,4 @@
-//! Signing in by a link, a password and a token, on one node and on all, and what ends it.
+//! Tests of signing in by link, password and token, across nodes, and of what ends a session.
 
 use peerage_proto::api::Exit;
 use serde_json::json;
@@ -29,7 +29,7 @@ async fn a_link_signs_in_whoever_asked_for_it_and_only_once() {
     let again = agent.sign_in(&form).await.unwrap_err();
     assert!(again.status == 401 && again.body.contains("used already"), "{again:?}");
 
-    // The session outlasts the founding of a Data Center with it.
+    // The session survives creating a cluster.
     let created = agent.ask_with("POST /api/v1/create", &cookie, r#"{"name": "lab"}"#).await;
     assert_eq!(created.status, 200, "{created:?}");
     let set = agent.ask_with("PATCH /api/v1/settings/a", &cookie, r#"{"set": {"x": 1}}"#).await;
@@ -65,7 +65,7 @@ async fn a_password_signs_in_on_one_node_and_the_session_holds_on_all_until_it_i
     for told in ["signed-in", "sign-in-failed", "user:ada has the role Auditor on /"] {
         assert!(events.contains(told), "{told}: {events}");
     }
-    // Every node tells of changed rights.
+    // Every node records an event for a permission change.
     let added = format!("the user ada was added, by {} on pve-1", super::own_name());
     assert!(second.do_it("events").await.out.contains(&added));
 
@@ -100,7 +100,7 @@ async fn any_node_lists_the_sessions_of_all_and_ends_them() {
     assert!(gone.status == 401 && gone.body.contains("was ended"), "{gone:?}");
     assert_eq!(first.ask_with("GET /api/v1/self", &here, "").await.status, 200);
 
-    // A session by a link is one of a user of that host, and is nothing on others.
+    // A link session belongs to a local user of that host, and is not valid on other nodes.
     let secret = second.do_it("ui").await.out.trim().split('#').nth(1).unwrap().to_owned();
     let root = second.sign_in(&format!("link={secret}")).await.unwrap();
     assert_eq!(second.ask_with("GET /api/v1/self", &root, "").await.status, 200);
@@ -165,8 +165,8 @@ async fn a_forbid_keeps_nobody_from_signing_out() {
     assert_eq!(second.ask_with("GET /api/v1/self", &cookie, "").await.status, 401);
 }
 
-/// While the password is being checked, its user takes another name, so that the text of the request means
-/// somebody else.
+/// The user is renamed while the password is being checked, so that the name in the request then
+/// refers to another user.
 #[tokio::test]
 async fn who_is_meant_stays_whoever_is_renamed_meanwhile() {
     let agent = Agent::founder().await;
@@ -205,7 +205,7 @@ async fn a_token_that_one_node_revoked_is_refused_on_another() {
     assert!(other.status == 403 && other.body.contains("the token build is not for"), "{other:?}");
     let history = second.do_it("settings history build/7 --json").await.json();
     assert_eq!(history[0]["actor"], "ci");
-    // That it was used is recorded, for people who clean up.
+    // The last use is recorded, so that unused tokens can be cleaned up.
     super::until("the use is recorded", || {
         let access = first.node.membership().unwrap().replica.views().borrow().access.clone();
         access.tokens().any(|token| token.used_ms.is_some())
@@ -323,11 +323,12 @@ async fn a_user_changes_its_own_password_with_the_one_that_it_has() {
         let reply = agent.ask_with(line, &cookie, &body.to_string()).await;
         assert_eq!(reply.status, status, "{body}: {reply:?}");
     }
-    // Nor does an open session make a token of its user, which would outlast it.
+    // A session alone cannot create a token for its user either, since that would outlive the
+    // session.
     let token = json!({"name": "t", "user": "ada", "scopes": ["all"], "ttl": "0s"});
     let refused = agent.ask_with("POST /api/v1/access/tokens", &cookie, &token.to_string()).await;
     assert!(refused.status == 403 && refused.body.contains("current password"), "{refused:?}");
-    // Nor does it tell the password, however often somebody guesses.
+    // Nor can it be used to guess the password: attempts are rate-limited.
     let guess = json!({"password": new, "current": "wrong"}).to_string();
     let mut told = Vec::new();
     for _ in 0..6 {
@@ -384,7 +385,7 @@ async fn a_password_is_tried_by_the_name_alone() {
     let agent = Agent::founder().await;
     let add = "user add ada --password-stdin --json";
     let added = agent.run_with(add, &format!("{PASSWORD}\n"), Terminal::default()).await.json();
-    // Each way to write the user would have attempts of its own.
+    // Otherwise each spelling of the user would get its own rate limit.
     let id = added["id"].as_str().unwrap();
     let form = format!("name={id}&password={}", PASSWORD.replace(' ', "+"));
     assert_eq!(agent.sign_in(&form).await.unwrap_err().status, 401);

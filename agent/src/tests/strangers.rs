@@ -1,4 +1,4 @@
-//! HTTPS before anybody has signed in: pages of other sites, plain HTTP, and callers who mean ill.
+//! Tests of HTTPS before authentication: cross-site requests, plain HTTP and hostile clients.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::agent::Agent;
 use super::{reply, request};
 
-/// Another host of the same network, as far as the agent can tell.
+/// A second loopback address, which the agent sees as another host.
 const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
 #[tokio::test]
@@ -92,12 +92,12 @@ async fn http_2_is_spoken_with_whoever_offers_it() {
     }
 }
 
-/// Opens so many connections from loopback's first address, and sends these bytes on each.
+/// Opens `count` connections from 127.0.0.1 and sends these bytes on each.
 async fn stall(agent: &Agent, count: usize, bytes: &[u8]) -> Vec<TcpStream> {
     let mut open = Vec::new();
     for _ in 0..count {
         let mut stream = TcpStream::connect(agent.web).await.unwrap();
-        // The agent may have ended it already.
+        // The agent may have closed it already.
         let _ = stream.write_all(bytes).await;
         open.push(stream);
     }
@@ -107,7 +107,7 @@ async fn stall(agent: &Agent, count: usize, bytes: &[u8]) -> Vec<TcpStream> {
 #[tokio::test]
 async fn one_network_that_stalls_on_hundreds_of_connections_holds_up_nobody_else() {
     let agent = Agent::start().await;
-    // The head of a handshake of TLS that never goes on; and nothing at all.
+    // Some connections send nothing, others only the start of a TLS handshake.
     let handshake = [0x16, 3, 1, 2, 0, 1];
     let (_silent, _half) = (stall(&agent, 300, &[]).await, stall(&agent, 300, &handshake).await);
     let begun = Instant::now();
@@ -149,7 +149,7 @@ async fn thousands_of_wrong_passwords_cost_little_and_lock_nobody_out_elsewhere(
     assert!((5..=5 + slack).contains(&wrong), "{wrong} were tried in {:?}", begun.elapsed());
     assert_eq!(wrong + refused, 5_000);
 
-    // The user gets in from another address, at once.
+    // The user can still sign in at once from another address.
     let mut stream = agent.connect_from(ELSEWHERE, &[]).await;
     let right = "name=ada&password=violet+tram+under+cheese";
     stream.write_all(&request("POST /sign-in", &[kind], right)).await.unwrap();

@@ -1,4 +1,4 @@
-//! Changes that hold only for a while.
+//! Tests of trials (`settings try`): changes that are reverted unless confirmed.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::agent::Agent;
 
-/// How long a state may take to come.
+/// Timeout for waiting on a state.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 async fn reads(agent: &Agent, path: &str, field: &str, value: &str) {
@@ -76,7 +76,7 @@ async fn who_is_behind_is_told_with_since_when_and_by_how_much() {
         loop {
             let lag = first.do_it("settings lag --json").await.json();
             let late = &lag[1];
-            // What it had when it stopped may not have been told.
+            // The member may not have reported its final state before it stopped.
             if late["since"].is_string() && late["behind"].as_u64() >= Some(3) {
                 return;
             }

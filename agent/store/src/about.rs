@@ -1,7 +1,7 @@
-//! The file `node.about`, beside key and journal: it says which node the data folder belongs to.
+//! The file `node.about`, which records the node that the data directory belongs to.
 //!
-//! The journal holds all of this, too. When the key or the journal is lost, the file still says
-//! whose they were; when the journal lost its end, the number of commits in the file shows it.
+//! The journal holds the same information. If the key or the journal is lost, this file still
+//! identifies the node, and its commit count reveals a truncated journal.
 
 use std::path::Path;
 
@@ -11,44 +11,44 @@ use super::StoreError;
 use super::files;
 use super::header::FORMAT;
 
-/// The name of the file in the data folder.
+/// The file name in the data directory.
 pub(super) const NAME: &str = "node.about";
 
-/// The name under which a new file is written, until it is whole.
+/// The temporary file name used for atomic replacement.
 pub(super) const FRESH: &str = "node.about.new";
 
-/// What a node is called, and where it belongs.
+/// A node's name and cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Label {
-    /// The node's name, as it shows it.
+    /// The node's display name.
     pub name: String,
-    /// The number of this start of the agent.
+    /// The agent's boot number.
     pub boot: u64,
-    /// The Data Center that it is in, with its name.
+    /// The id and name of the node's cluster.
     pub datacenter: Option<(DataCenterId, String)>,
 }
 
 impl Label {
-    /// Whether the other label has the same name and the same Data Center, at whichever start.
+    /// Returns whether `other` has the same name and cluster, ignoring the boot number.
     pub fn names_as(&self, other: &Self) -> bool {
         self.name == other.name && self.datacenter == other.datacenter
     }
 }
 
-/// What the file says.
+/// The contents of `node.about`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct About {
     /// The node.
     pub node: NodeId,
-    /// How many commits the journal had when this file was written. A journal with fewer commits
-    /// has lost its end.
+    /// The journal's commit count when this file was written. A journal with fewer commits has been
+    /// truncated.
     pub commit: u64,
-    /// What it is called, and where it belongs.
+    /// The node's name and cluster.
     pub label: Label,
 }
 
 impl About {
-    /// Reads the file of a folder. A missing or damaged file is no error.
+    /// Reads the file from the data directory. A missing or damaged file is not an error.
     pub(super) fn read(folder: &Path) -> Result<Found, StoreError> {
         let path = folder.join(NAME);
         let bytes = files::read_small(&path).map_err(|e| StoreError::io("read", &path, &e))?;
@@ -58,7 +58,7 @@ impl About {
         })
     }
 
-    /// Writes the file anew; a crash leaves the old file or the new one.
+    /// Replaces the file atomically.
     pub(super) fn write(&self, folder: &Path) -> Result<(), StoreError> {
         let path = folder.join(NAME);
         files::replace(&path, &folder.join(FRESH), self.text().as_bytes())
@@ -98,7 +98,7 @@ impl About {
     }
 }
 
-/// How the file was found.
+/// The result of reading `node.about`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Found {
     Missing,

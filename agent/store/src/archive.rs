@@ -1,4 +1,4 @@
-//! Sets a replica aside: what a node had when it left, or was removed, is kept as a backup.
+//! Archives a replica: the data of a node that left or was removed is kept as a backup.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -9,17 +9,17 @@ use std::path::{Path, PathBuf};
 use super::files::sync_folder_of;
 use super::{Disk, Image, StoreError, Write, journal};
 
-/// How many backups are kept; the oldest goes first.
+/// Maximum number of backups kept. The oldest is removed first.
 pub const BACKUPS_MAX: usize = 5;
 
-/// The folder of the backups, in the data folder.
+/// The backup directory, inside the data directory.
 pub(super) const BACKUPS: &str = "backup";
 
-/// The folder of a backup that is being written. Where a crash left one, the next backup removes
-/// it.
+/// The directory of a backup that is being written. If a crash leaves one behind, the next backup
+/// removes it.
 const PARTIAL: &str = ".partial";
 
-/// Copies all that the disk holds into `backups/name`, then forgets the replica.
+/// Copies the disk's contents into `backups/name`, then clears the replica.
 pub(super) fn archive(
     disk: &mut impl Disk,
     backups: &Path,
@@ -28,7 +28,7 @@ pub(super) fn archive(
     let partial = write_partial(disk, backups)?;
     let backup = publish(&partial, backups, name)?;
     disk.commit(&[Write::ClearReplica])?;
-    // The replica is set aside already, so an old backup too many is only warned of.
+    // The replica is already archived, so a failure to prune is only a warning.
     if let Err(error) = prune(backups) {
         tracing::warn!(%error, "an old backup could not be removed");
     }
@@ -52,7 +52,7 @@ fn write_partial(disk: &mut impl Disk, backups: &Path) -> Result<PathBuf, StoreE
     Ok(partial)
 }
 
-/// Makes the folder of the backups where it is missing. A symbolic link in its place is an error.
+/// Creates the backup directory if it is missing. A symbolic link in its place is an error.
 pub(super) fn make_folder(backups: &Path) -> Result<(), StoreError> {
     let attempt = || -> io::Result<()> {
         match fs::symlink_metadata(backups) {
@@ -67,7 +67,7 @@ pub(super) fn make_folder(backups: &Path) -> Result<(), StoreError> {
     attempt().map_err(|e| StoreError::io("use", backups, &e))
 }
 
-/// Gives the copy its name: from here on it is a backup, and a whole one.
+/// Renames the finished copy to its final name, which makes it a backup.
 fn publish(partial: &Path, backups: &Path, name: &str) -> Result<PathBuf, StoreError> {
     let backup = free_name(backups, name);
     fs::rename(partial, &backup)
@@ -76,9 +76,8 @@ fn publish(partial: &Path, backups: &Path, name: &str) -> Result<PathBuf, StoreE
     Ok(backup)
 }
 
-/// Moves files of the data folder into a backup, whatever they hold. After a crash some files are
-/// in one backup and the others still in the data folder; the next call moves those others into
-/// another backup.
+/// Moves files from the data directory into a backup, regardless of their contents. A crash may
+/// leave some unmoved; the next call moves those into another backup.
 pub(super) fn set_aside(folder: &Path, name: &str, files: &[&str]) -> Result<PathBuf, StoreError> {
     let backups = folder.join(BACKUPS);
     make_folder(&backups)?;
@@ -102,7 +101,7 @@ pub(super) fn set_aside(folder: &Path, name: &str, files: &[&str]) -> Result<Pat
     Ok(backup)
 }
 
-/// Makes a folder with a journal one of the backups.
+/// Moves a directory that contains a journal into the backups.
 pub(super) fn adopt(folder: &Path, backups: &Path, name: &str) -> Result<PathBuf, StoreError> {
     let backup = publish(folder, backups, name)?;
     if let Err(error) = prune(backups) {
@@ -111,10 +110,9 @@ pub(super) fn adopt(folder: &Path, backups: &Path, name: &str) -> Result<PathBuf
     Ok(backup)
 }
 
-/// The path of a backup that is not there yet.
+/// Returns an unused path for a backup.
 fn free_name(backups: &Path, name: &str) -> PathBuf {
-    // The name is made from the Data Center's name, which any member can choose, so it must not
-    // lead out of the folder of the backups.
+    // Prevent path traversal: the name derives from the cluster name, which any member can set.
     let name: String =
         name.chars().map(|c| if c.is_alphanumeric() || c == '-' { c } else { '_' }).collect();
     let name: String = name.chars().take(64).collect();
@@ -124,13 +122,13 @@ fn free_name(backups: &Path, name: &str) -> PathBuf {
         .expect("at most BACKUPS_MAX + 1 names are taken")
 }
 
-/// The images of all backups that can be read, the newest first.
+/// Returns the contents of all readable backups, newest first.
 pub(super) fn images(backups: &Path) -> impl Iterator<Item = Image> + use<> {
     let kept = by_age(backups).unwrap_or_default();
     kept.into_iter().rev().filter_map(|path| journal::read(&path.join(journal::NAME)).ok())
 }
 
-/// Removes all but the newest.
+/// Removes all but the newest [`BACKUPS_MAX`] backups.
 fn prune(backups: &Path) -> Result<(), StoreError> {
     let attempt = || -> io::Result<()> {
         let mut kept = by_age(backups)?;
@@ -140,16 +138,16 @@ fn prune(backups: &Path) -> Result<(), StoreError> {
     attempt().map_err(|e| StoreError::io("tidy", backups, &e))
 }
 
-/// The backups, the oldest first.
+/// Returns the backup paths, oldest first.
 fn by_age(backups: &Path) -> io::Result<Vec<PathBuf>> {
     let mut kept = Vec::new();
     for entry in fs::read_dir(backups)? {
         let entry = entry?;
         let path = entry.path();
-        // What begins with a dot is being written.
+        // Names starting with a dot are still being written.
         if !entry.file_name().as_bytes().starts_with(b".") {
-            // A reset moves a journal here with its old time, or moves no journal at all, so the
-            // time of the folder counts, too.
+            // Use the directory's mtime too: a reset moves a journal here with its old mtime, or no
+            // journal at all.
             let journal = fs::symlink_metadata(path.join("journal"));
             let made = fs::symlink_metadata(&path)?.modified()?;
             let written = journal.and_then(|journal| journal.modified()).unwrap_or(made);
@@ -217,7 +215,7 @@ mod tests {
         assert_eq!(read_backup(newest).changes, vec![change_bytes(1, seq)]);
     }
 
-    /// A backup is a journal like any other.
+    /// Loads a backup, which is an ordinary journal.
     fn read_backup(backup: &Path) -> super::super::Image {
         let copy = tempfile::tempdir().unwrap();
         fs::copy(backup.join("journal"), copy.path().join("journal")).unwrap();

@@ -1,8 +1,8 @@
-//! Backup files: journals that no agent writes to.
+//! Backup files, which are read-only journals.
 //!
-//! A backup has the records of a journal, so it is read by the same code. It holds the replica; with an
-//! identity also the node's key, and all else that the journal holds. A file counts as whole if its header,
-//! each record and its closing mark are there, and nothing lies behind them.
+//! A backup uses the journal's record format and is read by the same code. It contains the replica,
+//! and for an identity backup also the node's key and all journal metadata. A file is intact if its
+//! header, every record and its closing marker are present, with no trailing bytes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -21,70 +21,70 @@ use super::record::Value;
 use super::scan::{Located, scan};
 use super::{Disk, Image, StoreError, files, journal};
 
-/// The name under which a backup keeps the key of its node.
+/// The metadata key of the node's private key in a backup.
 const IDENTITY: &str = "identity";
 
-/// The name under which it keeps when it was made.
+/// The metadata key of a backup's creation time.
 const MADE: &str = "made";
 
-/// The folder of a copy until its reader has it open, that of a backup that is being received, and that of
-/// the files of a node that comes back. Where a crash left one, the next start removes it.
+/// Names of the temporary directories for a raw copy, a filtered copy, an upload and an identity
+/// restore. The next start removes any that a crash left behind.
 const COPY: &str = ".copy";
 const SIFTED: &str = ".sifted";
 const RECEIVED: &str = ".received";
 const RETURNING: &str = ".returning";
 
-/// How large a backup may be that is received: all that a Data Center may hold, several times over.
+/// Maximum size of an uploaded backup, in bytes: several times the capacity of a cluster.
 const RECEIVED_BYTES_MAX: u64 = 1 << 30;
 
-/// What a backup file holds.
+/// The contents of a backup file.
 #[derive(Debug)]
 pub struct Backup {
-    /// The changes, and what is kept under names.
+    /// The changes and metadata.
     pub image: Image,
-    /// The node that made it; `None` where that cannot be read.
+    /// The node that created the backup; `None` if that cannot be read.
     pub node: Option<NodeId>,
     /// The key of that node, if the backup holds it.
     pub key: Option<Keypair>,
-    /// When it was made, in the words of its maker; `None` of what a node kept by itself.
+    /// The creation time, as formatted by the creator; `None` for a node's automatic archive.
     pub made: Option<String>,
-    /// What is not whole, in words.
+    /// A description of the damage, if any.
     pub damage: Option<String>,
-    /// How large the file is.
+    /// The file size, in bytes.
     pub bytes: u64,
     file: File,
 }
 
-/// Why a file cannot be read as a backup.
+/// An error from reading a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum Unreadable {
-    /// There is nothing of that name, or nothing in that folder.
+    /// The path does not exist, or the directory contains no journal.
     #[error("there is no backup at {}", .0.display())]
     Missing(PathBuf),
-    /// It is something else.
+    /// The file is not a backup.
     #[error("{} is no backup of peerage", .0.display())]
     Foreign(PathBuf),
-    /// Another version of peerage wrote it.
+    /// The file has the format of another version of peerage.
     #[error("{} has format {found}, and this version of peerage reads format {}", path.display(), super::header::FORMAT)]
     Format {
         /// The file.
         path: PathBuf,
-        /// Its format.
+        /// The file's format version.
         found: u16,
     },
-    /// The operating system refused.
+    /// An I/O error.
     #[error("cannot read {}: {error}", path.display())]
     Failed {
         /// The file.
         path: PathBuf,
-        /// What it said.
+        /// The underlying error.
         error: io::Error,
     },
 }
 
 impl Backup {
-    /// Reads a backup file, or the folder of a backup that a node kept when it left, was removed or was
-    /// reset. What is damaged is no error here: [`damage`](Self::damage) tells it.
+    /// Reads a backup file, or the backup directory that a node created when it left, was removed
+    /// or was reset. Damage is not an error, and is reported in [`damage`](Self::damage).
     ///
     /// # Errors
     /// [`Unreadable`].
@@ -106,10 +106,10 @@ impl Backup {
         Self::read_file(open(path).map_err(failed)?, path)
     }
 
-    /// Reads an open backup file; `path` is what it is called.
+    /// Reads an open backup file. `path` is used in error messages.
     ///
     /// # Errors
-    /// As [`read`](Self::read).
+    /// As for [`read`](Self::read).
     pub fn read_file(file: File, path: &Path) -> Result<Self, Unreadable> {
         let failed = |error| Unreadable::Failed { path: path.to_owned(), error };
         let metadata = file.metadata().map_err(failed)?;
@@ -140,8 +140,8 @@ impl Backup {
         Ok(Self { image, node: owner, key, made, damage, bytes, file })
     }
 
-    /// Writes the journal and the key of the backup's node for a data folder, beside what is there.
-    /// `beside` is kept under names, too.
+    /// Stages the backup's journal and key inside the data directory, without touching the existing
+    /// files. `beside` is added to the metadata.
     pub(super) fn returning<'f>(
         &self,
         folder: &'f Path,
@@ -157,16 +157,16 @@ impl Backup {
     }
 }
 
-/// The journal and the key of a node that comes back, whole on disk, and not in their places yet. They are
-/// removed if they never get there.
+/// The journal and key of a node being restored, fully written but not yet moved into place. They
+/// are removed on drop unless published.
 pub(super) struct Returning<'f> {
     folder: &'f Path,
     journal: PathBuf,
 }
 
 impl Returning<'_> {
-    /// Puts them into the data folder, which holds no node's data any more. The key gets its name last, as
-    /// that of a new node does.
+    /// Moves the files into the data directory, which must no longer hold a node's data. The key is
+    /// renamed last, as for a new node.
     pub(super) fn publish(self) -> Result<(), StoreError> {
         let key = self.journal.with_file_name(key::FRESH);
         journal::rename(&key, &self.folder.join(key::FRESH))?;
@@ -181,8 +181,7 @@ impl Drop for Returning<'_> {
     }
 }
 
-/// Copies all that a disk holds, if all of it can be read. The copy has no name any more: it is gone once
-/// it is closed.
+/// Copies the disk's contents into an unlinked temporary file. Fails if any of them is damaged.
 pub(super) fn copy(disk: &mut impl Disk, backups: &Path) -> Result<File, StoreError> {
     let place = begin(backups, COPY)?;
     let copied = disk.copy_to(&place).and_then(|lost| match lost.is_none() {
@@ -193,8 +192,8 @@ pub(super) fn copy(disk: &mut impl Disk, backups: &Path) -> Result<File, StoreEr
     copied
 }
 
-/// The backup file of a node, made of such a copy at the time `made`. Without the node's key, nothing that
-/// the journal keeps under names goes in.
+/// Builds a backup file from a raw copy, with `made` as its creation time. The journal's metadata
+/// is included only if `key` is given.
 pub(super) fn sifted(
     copy: &File,
     backups: &Path,
@@ -211,11 +210,12 @@ pub(super) fn sifted(
     sifted
 }
 
-/// Adds a part to the backup that is being received, behind its first `at` bytes; 0 begins a new one.
-/// Returns how many bytes are there now, which are `at` where the part does not fit behind them.
+/// Appends a part to the backup upload at offset `at`; 0 starts a new upload. Returns the current
+/// size of the upload. The part is not written if the offset is wrong or the size limit would be
+/// exceeded.
 ///
 /// # Errors
-/// [`StoreError`]; what was received before may be there still.
+/// [`StoreError`]; earlier parts may remain.
 pub fn receive(folder: &Path, at: u64, part: &[u8]) -> Result<u64, StoreError> {
     let backups = folder.join(BACKUPS);
     let place = match at {
@@ -239,15 +239,15 @@ pub fn receive(folder: &Path, at: u64, part: &[u8]) -> Result<u64, StoreError> {
     attempt().map_err(|e| StoreError::io("write", &place, &e))
 }
 
-/// Where the backup lies that is being received.
+/// Returns the directory of the backup upload.
 pub fn received(folder: &Path) -> PathBuf {
     folder.join(BACKUPS).join(RECEIVED)
 }
 
-/// Takes out of the backup that was received what its node kept under names, its private keys above all.
+/// Removes the node's metadata, above all its private keys, from the uploaded backup.
 ///
 /// # Errors
-/// [`StoreError`]; it is then as it was received.
+/// [`StoreError`]; the upload is then unchanged.
 pub fn strip_received(folder: &Path) -> Result<(), StoreError> {
     let place = received(folder).join(journal::NAME);
     let fresh = place.with_file_name(journal::FRESH);
@@ -255,27 +255,28 @@ pub fn strip_received(folder: &Path) -> Result<(), StoreError> {
     journal::rename(&fresh, &place)
 }
 
-/// Keeps the backup that was received among those of the data folder, under this name. Returns its folder.
+/// Moves the uploaded backup into the data directory's backups under `name`, and returns its
+/// directory.
 ///
 /// # Errors
-/// [`StoreError`]; it lies where it was received.
+/// [`StoreError`]; the upload then stays where it is.
 pub fn keep_received(folder: &Path, name: &str) -> Result<PathBuf, StoreError> {
     archive::adopt(&received(folder), &folder.join(BACKUPS), name)
 }
 
-/// Forgets the backup that was received.
+/// Deletes the uploaded backup.
 pub fn forget_received(folder: &Path) {
     remove(&received(folder).join(journal::NAME));
 }
 
-/// Removes what a crash left of copies, and of a backup that was received in part.
+/// Removes the temporary copies and partial uploads that a crash left behind.
 pub(super) fn tidy(folder: &Path) {
     for name in [COPY, SIFTED, RECEIVED, RETURNING] {
         remove(&folder.join(BACKUPS).join(name).join(journal::NAME));
     }
 }
 
-/// Makes an empty folder of this name among the backups; returns the path of the journal to write there.
+/// Creates an empty directory `name` among the backups, and returns the path for a journal in it.
 fn begin(backups: &Path, name: &str) -> Result<PathBuf, StoreError> {
     archive::make_folder(backups)?;
     let folder = backups.join(name);
@@ -294,7 +295,8 @@ fn taken(place: &Path) -> Result<File, StoreError> {
     file.map_err(|e| StoreError::io("open", place, &e))
 }
 
-/// Removes what [`begin`] made, if it is there. Where that fails, the next one of that name removes it.
+/// Removes a directory created by [`begin`], if it exists. If that fails, the next use of the name
+/// removes it.
 fn remove(place: &Path) {
     if let Some(folder) = place.parent()
         && let Err(error) = fs::remove_dir_all(folder)
@@ -304,14 +306,14 @@ fn remove(place: &Path) {
     }
 }
 
-/// Where a value of the new file comes from.
+/// The source of a value for the new file: a location in the old file, or memory.
 enum Source {
     There(Located),
     Here(Value),
 }
 
-/// Writes a new journal file with the replica of another, what that keeps under the names that `keeps`
-/// admits, and what is `beside`. It is that of `node`, or else of the node that the other one names.
+/// Writes a new journal with the replica of `from`, the metadata whose names satisfy `keeps`, and
+/// the metadata in `beside`. Its owner is `node`, or else the owner of `from`.
 fn sift(
     from: &File,
     to: &Path,
@@ -338,7 +340,7 @@ fn sift(
     })
 }
 
-/// Opens what somebody names. A pipe in its place would hold the reader up for ever.
+/// Opens a user-supplied path without blocking, since a FIFO would otherwise hang the reader.
 fn open(path: &Path) -> io::Result<File> {
     let flags = OFlags::NONBLOCK.bits().cast_signed();
     OpenOptions::new().read(true).custom_flags(flags).open(path)
@@ -350,7 +352,7 @@ mod tests {
     use super::super::{Folder, Home, Write};
     use super::*;
 
-    /// A backup of a folder with two changes and a secret value of its own.
+    /// Returns a backup of a journal with two changes and one secret metadata value.
     fn backup(folder: &Path, key: Option<&Keypair>) -> Vec<u8> {
         let mut disk = on(folder);
         let secret = Write::Meta { name: "web", value: b"a key".into() };
@@ -378,8 +380,7 @@ mod tests {
         assert!(!fs::read(&path).unwrap().windows(5).any(|bytes| bytes == b"a key"));
     }
 
-    /// A change that did not match its checksum any more was left out of the copy, and the copy passed for
-    /// whole.
+    /// A copy that omits a change with a bad checksum must not pass as intact.
     #[test]
     fn no_backup_is_made_of_a_journal_that_lost_something() {
         for (lost, is_rewritten) in [(1, false), (1, true), (2, false)] {
@@ -443,7 +444,7 @@ mod tests {
         assert_eq!(names, ["told", "web"]);
     }
 
-    /// On a full disk the old files were set aside before it showed that the new ones have no room.
+    /// On a full disk, the old files must not be archived before the new ones are written.
     #[test]
     fn a_folder_stays_as_it_is_where_the_backup_cannot_be_written_into_it() {
         let dir = tempfile::tempdir().unwrap();
@@ -452,7 +453,7 @@ mod tests {
         let there = tempfile::tempdir().unwrap();
         let node = home(there.path()).key.node_id();
         let folder = loop {
-            // The store's thread may still be letting go of it.
+            // The store's thread may still hold the lock.
             if let Ok(folder) = Folder::open(there.path()) {
                 break std::sync::Arc::new(folder);
             }

@@ -1,5 +1,5 @@
-//! Kills a process in the middle of its commits, again and again: every commit that was
-//! acknowledged must be on disk.
+//! Crash test: repeatedly kills a process during its commits, and checks that every acknowledged
+//! commit is on disk.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use super::Home;
 use super::suite::{change, change_bytes, home};
 
-/// The environment variable that names the data folder to the process that is to be killed.
+/// The environment variable that passes the data directory to the child process.
 const CHILD: &str = "PEERAGE_TEST_STORE_CHILD";
 
 const THIS: &str = "crash::everything_acknowledged_survives_a_kill_in_the_middle_of_commits";
@@ -52,13 +52,13 @@ fn everything_acknowledged_survives_a_kill_in_the_middle_of_commits() {
     }
 }
 
-/// An acknowledgement, from a line that the kill did not cut off.
+/// Parses an acknowledgement line, or returns `None` if the kill truncated it.
 fn kept(line: &str) -> Option<(u8, u64)> {
     let (writer, seq) = line.strip_prefix("kept ")?.strip_suffix('.')?.split_once(' ')?;
     Some((writer.parse().ok()?, seq.parse().ok()?))
 }
 
-/// Four writers write at the same time; each continues after its last change on disk.
+/// Runs four concurrent writers, each continuing after its last change on disk.
 fn write_until_killed(folder: &Path) -> ! {
     let Home { store, image, .. } = home(folder);
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

@@ -1,4 +1,4 @@
-//! What can go wrong with a disk, and what its operator can do about it.
+//! Storage errors, with remedies for the operator.
 
 use std::error::Error;
 use std::io;
@@ -9,32 +9,32 @@ use rustix::io::Errno;
 use super::Damage;
 use super::header::FORMAT;
 
-/// Why the store refused. The same answer goes to all who waited for one commit, so it can be
-/// cloned; causes are kept as text.
+/// A storage error. Causes are stored as strings, so that it can be cloned for all waiters of a
+/// group commit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// Another agent runs on the data folder.
+    /// Another agent is using the data directory.
     #[error(
         "another agent {}uses the data folder {}: stop it first, or choose another folder with --data-dir",
         pid.map(|pid| format!("(pid {pid}) ")).unwrap_or_default(), folder.display()
     )]
     InUse {
-        /// The data folder.
+        /// The data directory.
         folder: PathBuf,
-        /// The process that holds it, where that could be read.
+        /// The process that holds the lock, if known.
         pid: Option<u32>,
     },
-    /// The data folder, or a file in it, is another user's.
+    /// The data directory, or a file in it, belongs to another user.
     #[error(
         "{} belongs to user {owner}, and peerage runs as user {us}: {}",
         path.display(), of_another(path, *owner, *us)
     )]
     WrongOwner {
-        /// What belongs to someone else.
+        /// The affected path.
         path: PathBuf,
         /// Its owner's user id.
         owner: u32,
-        /// Ours.
+        /// This process's user id.
         us: u32,
     },
     /// A newer version of peerage wrote the file.
@@ -45,9 +45,9 @@ pub enum StoreError {
     NewerFormat {
         /// The file.
         path: PathBuf,
-        /// Its format.
+        /// The file's format version.
         found: u16,
-        /// The newest that we know.
+        /// The newest supported format version.
         known: u16,
     },
     /// An older version of peerage wrote the file.
@@ -57,52 +57,52 @@ pub enum StoreError {
         path.display(), new_node(folder)
     )]
     OlderFormat {
-        /// The data folder.
+        /// The data directory.
         folder: PathBuf,
         /// The file.
         path: PathBuf,
-        /// Its format.
+        /// The file's format version.
         found: u16,
     },
-    /// The files in the data folder do not make a node, or do not belong together.
+    /// The files in the data directory are incomplete or inconsistent.
     #[error(
         "{what}. {}{bring}; or {}",
         whose.as_ref().map(|whose| format!("The folder is that of {whose}. ")).unwrap_or_default(),
         new_node(folder)
     )]
     Unfit {
-        /// The data folder.
+        /// The data directory.
         folder: PathBuf,
-        /// What is missing, damaged or does not fit.
+        /// What is missing, damaged or mismatched.
         what: String,
-        /// Whose folder it is, as far as that can be read.
+        /// The node that the directory belongs to, as far as that can be read.
         whose: Option<String>,
-        /// What would make it whole.
+        /// The remedy.
         bring: &'static str,
     },
-    /// The operating system refused.
+    /// An I/O error.
     #[error("cannot {attempt} {}: {cause}. {}", path.display(), failure.hint())]
     Failed {
-        /// What was tried: `write`, `create`.
+        /// The attempted operation, such as `write` or `create`.
         attempt: &'static str,
-        /// On what.
+        /// The affected path.
         path: PathBuf,
-        /// Which kind of failure it is.
+        /// The kind of failure.
         failure: Failure,
         /// The chain of causes, as text.
         cause: String,
     },
-    /// The caller handed in more than a record can hold.
+    /// A value exceeds the size limit of a record.
     #[error("{what} of {found} bytes is larger than the {bound} bytes that a record can hold")]
     TooLarge {
         /// What was too large.
         what: &'static str,
-        /// Its size.
+        /// The actual size, in bytes.
         found: usize,
-        /// The bound.
+        /// The limit, in bytes.
         bound: usize,
     },
-    /// A part of the journal cannot be read any more, and a backup would silently lack it.
+    /// Part of the journal is unreadable, so a backup would be silently incomplete.
     #[error("the journal is damaged, and a backup would lack {0}")]
     Damaged(Damage),
     /// The store was closed, or its thread ended.
@@ -110,25 +110,25 @@ pub enum StoreError {
     Closed,
 }
 
-/// Kinds of failure that ask the operator for different things.
+/// Kinds of I/O failure, distinguished by their remedy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
-    /// No space, or no quota, is left. Writing goes on by itself when there is some.
+    /// The disk or quota is full. Writing resumes automatically once space is free.
     Full,
-    /// The process may not make its files so large.
+    /// The process's file size limit is exceeded.
     TooLarge,
     /// The file system is mounted read-only.
     ReadOnly,
-    /// The agent has no permission.
+    /// Permission was denied.
     Denied,
-    /// The path is a symbolic link, or no plain file.
+    /// The path is a symbolic link, or not a regular file.
     Foreign,
-    /// The device failed, or something that we do not know better.
+    /// A device error, or any other error.
     Device,
 }
 
 impl Failure {
-    /// What to do about it, as a whole sentence.
+    /// Returns the remedy, as a full sentence.
     pub fn hint(self) -> &'static str {
         match self {
             Self::Full => "Free some space on that file system; nothing else needs doing.",
@@ -154,7 +154,7 @@ impl Failure {
 }
 
 impl StoreError {
-    /// What happened, without what to do about it.
+    /// Returns the error message without the remedy.
     pub fn what(&self) -> String {
         match self {
             Self::Failed { attempt, path, cause, .. } => {
@@ -164,7 +164,7 @@ impl StoreError {
         }
     }
 
-    /// What the operator can do about it.
+    /// Returns what the operator can do about the error.
     pub fn remedy(&self) -> &'static str {
         match self {
             Self::Failed { failure, .. } => failure.hint(),
@@ -177,12 +177,12 @@ impl StoreError {
         }
     }
 
-    /// An error for files in a data folder that do not make a node.
+    /// Creates the error for an incomplete or inconsistent data directory.
     pub(super) fn unfit(folder: &Path, what: String, bring: &'static str) -> Self {
         Self::Unfit { folder: folder.to_owned(), what, whose: None, bring }
     }
 
-    /// The same error, which now also says whose the folder is, unless it says so already.
+    /// Adds a description of the directory's node, unless the error already has one.
     pub(super) fn of(self, known: Option<String>) -> Self {
         match self {
             Self::Unfit { folder, what, whose, bring } => {
@@ -192,7 +192,7 @@ impl StoreError {
         }
     }
 
-    /// A file of another format than ours.
+    /// Creates the error for a file in an unsupported format.
     pub(super) fn format(folder: &Path, path: PathBuf, found: u16) -> Self {
         match found > FORMAT {
             true => Self::NewerFormat { path, found, known: FORMAT },
@@ -200,7 +200,7 @@ impl StoreError {
         }
     }
 
-    /// Whether every further start fails, too, until somebody changes the files in the folder.
+    /// Returns whether every restart will fail too until an operator fixes the files.
     pub fn needs_somebody(&self) -> bool {
         match self {
             Self::Unfit { .. } | Self::OlderFormat { .. } | Self::NewerFormat { .. } => true,
@@ -209,7 +209,7 @@ impl StoreError {
         }
     }
 
-    /// An error of the operating system, with its chain of causes.
+    /// Wraps an I/O error, with its chain of causes.
     #[doc(hidden)]
     pub fn io(attempt: &'static str, path: &Path, error: &io::Error) -> Self {
         let failure = match error.kind() {
@@ -217,7 +217,7 @@ impl StoreError {
             io::ErrorKind::FileTooLarge => Failure::TooLarge,
             io::ErrorKind::ReadOnlyFilesystem => Failure::ReadOnly,
             io::ErrorKind::PermissionDenied => Failure::Denied,
-            // Our own code makes this error, without an OS code, for what is no plain file; the
+            // This crate raises `InvalidInput` without an OS code for a non-regular file; the
             // kernel's EINVAL means something else.
             io::ErrorKind::InvalidInput if error.raw_os_error().is_none() => Failure::Foreign,
             _ if error.raw_os_error() == Some(Errno::LOOP.raw_os_error()) => Failure::Foreign,
@@ -234,7 +234,7 @@ impl StoreError {
     }
 }
 
-/// How a host becomes a new node, whatever lies in its folder.
+/// Returns instructions for resetting the host to a new node, whatever its data directory contains.
 fn new_node(folder: &Path) -> String {
     format!(
         "make this host a new node by `peerage reset --identity --data-dir {}`, which keeps all that \
@@ -244,8 +244,8 @@ fn new_node(folder: &Path) -> String {
     )
 }
 
-/// What to do about a data folder, or a file in it, that belongs to another user. Root is not told
-/// to take it over: the service that uses the folder could not start any more.
+/// Returns the remedy for a path that belongs to another user. Root is not advised to take
+/// ownership, because the service could then no longer start.
 fn of_another(path: &Path, owner: u32, us: u32) -> String {
     if us == 0 {
         format!("run it as that user, `sudo -u '#{owner}' peerage ...`")

@@ -1,7 +1,8 @@
-//! How files in the data folder are opened: only plain ones, and never through a symbolic link.
+//! File helpers for the data directory, which open only regular files and never follow symbolic
+//! links.
 //!
-//! Somebody who could once write to the folder could have left a link there, and the agent would
-//! then read or overwrite the file to which the link points.
+//! Anyone who ever had write access to the directory could have planted a link, which would make
+//! the agent read or overwrite its target.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -11,16 +12,15 @@ use std::path::Path;
 use rustix::fs::OFlags;
 use sha2::{Digest, Sha256};
 
-/// How large a small file may be, such as the key or `node.about`.
+/// Maximum size of a small file, such as the key or `node.about`, in bytes.
 const SMALL_BYTES_MAX: u64 = 4096;
 
-/// Opens a plain file.
+/// Opens a regular file.
 ///
 /// # Errors
-/// The errors of the operating system; `ELOOP` for a symbolic link, `InvalidInput` for what is no
-/// plain file.
+/// Any I/O error; `ELOOP` for a symbolic link, and `InvalidInput` for a non-regular file.
 pub(super) fn open(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
-    // Without NONBLOCK a pipe that lies there would hold the agent up for ever.
+    // Without NONBLOCK, a FIFO at this path would block the agent forever.
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits();
     let file = options.custom_flags(flags.cast_signed()).open(path)?;
     if !file.metadata()?.is_file() {
@@ -29,7 +29,7 @@ pub(super) fn open(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
     Ok(file)
 }
 
-/// What a small file holds; `None` where there is none.
+/// Reads a small file, or returns `None` if it does not exist.
 pub(super) fn read_small(path: &Path) -> io::Result<Option<Vec<u8>>> {
     let file = match open(path, OpenOptions::new().read(true)) {
         Ok(file) => file,
@@ -41,8 +41,8 @@ pub(super) fn read_small(path: &Path) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(bytes))
 }
 
-/// Writes a file that does not exist yet, for our user alone. Its content is durable when this
-/// returns; its name is durable once the folder is synced.
+/// Creates a new file with mode 0600. Its contents are durable on return; its name only once the
+/// directory is synced.
 pub(super) fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut options = OpenOptions::new();
     let mut file = open(path, options.write(true).create_new(true).mode(0o600))?;
@@ -50,7 +50,7 @@ pub(super) fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Replaces a file by a whole new one; a crash leaves the old file or the new one.
+/// Atomically replaces a file, using the temporary path `fresh`.
 pub(super) fn replace(path: &Path, fresh: &Path, bytes: &[u8]) -> io::Result<()> {
     remove(fresh)?;
     write_new(fresh, bytes)?;
@@ -58,14 +58,14 @@ pub(super) fn replace(path: &Path, fresh: &Path, bytes: &[u8]) -> io::Result<()>
     sync_folder_of(path)
 }
 
-/// Makes the names in a folder durable: a created or renamed file is found after a power cut only
-/// once its folder was synced.
+/// Syncs the parent directory of `path`, so that a created or renamed file survives a power
+/// failure.
 pub(super) fn sync_folder_of(path: &Path) -> io::Result<()> {
     let parent = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
     File::open(parent)?.sync_all()
 }
 
-/// Removes a file, if it is there.
+/// Removes a file if it exists.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -73,7 +73,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Whether there is anything of that name, a dangling link included.
+/// Returns whether `path` exists, counting a dangling link.
 pub(super) fn is_there(path: &Path) -> io::Result<bool> {
     match fs::symlink_metadata(path) {
         Ok(_) => Ok(true),
@@ -82,12 +82,12 @@ pub(super) fn is_there(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// A small text file, closed by a line with a checksum over its purpose and its text.
+/// Appends a line with a checksum over `purpose` and `text`.
 pub(super) fn sealed(purpose: &str, text: &str) -> String {
     format!("{text}check {}\n", check(purpose, text))
 }
 
-/// The text of a small file whose checksum holds.
+/// Returns the text of a small file if its checksum is valid.
 pub(super) fn opened<'t>(purpose: &str, file: &'t [u8]) -> Option<&'t str> {
     let file = std::str::from_utf8(file).ok()?;
     let (text, sum) = file.split_at(file.strip_suffix('\n')?.rfind("check ")?);

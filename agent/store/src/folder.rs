@@ -1,4 +1,5 @@
-//! The data folder: only our user may read it, and only one agent uses it at a time.
+//! Permissions and locking of the data directory: only our user may read it, and only one agent may
+//! use it at a time.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, Write as _};
@@ -7,15 +8,15 @@ use std::path::{Path, PathBuf};
 
 use super::{StoreError, files};
 
-/// The folder of `fsck`, present where the data folder is a file system of its own. It belongs to
-/// root, so the checks of ownership leave it out.
+/// The directory of `fsck`, present if the data directory is its own file system. It belongs to
+/// root, so ownership checks skip it.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// How deep the data folder nests: `backup/NAME/journal`.
+/// Maximum nesting depth of the data directory: `backup/NAME/journal`.
 const DEPTH_MAX: usize = 3;
 
-/// A data folder that this process has locked. The lock goes when this is dropped, or when the
-/// process ends, however it ends.
+/// A data directory locked by this process. The lock is released on drop, or when the process exits
+/// for any reason.
 #[derive(Debug)]
 pub struct Folder {
     path: PathBuf,
@@ -25,11 +26,11 @@ pub struct Folder {
 }
 
 impl Folder {
-    /// Opens a data folder, creating it where it is missing, and locks it. The folder is made
-    /// 0700 and everything in it 0600 (folders 0700), with a warning where it was wider.
+    /// Opens and locks a data directory, creating it if needed. Permissions are tightened to 0700
+    /// for directories and 0600 for files, with a warning if they were wider.
     ///
     /// # Errors
-    /// [`StoreError::InUse`], [`StoreError::WrongOwner`], or what the operating system says.
+    /// [`StoreError::InUse`], [`StoreError::WrongOwner`], or an I/O error.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         DirBuilder::new()
             .recursive(true)
@@ -58,7 +59,7 @@ impl Folder {
         Ok(Self { path: path.to_owned(), lock })
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -74,8 +75,8 @@ impl Drop for Folder {
     }
 }
 
-/// Refuses files and folders of another user, and closes ours to other users. It leaves symbolic
-/// links alone, since the agent makes none.
+/// Recursively rejects files of other users and removes group and other permissions from ours.
+/// Skips symbolic links, since the agent creates none.
 fn keep_private(path: &Path, depth: usize) -> Result<(), StoreError> {
     let fail = |attempt, error: io::Error| StoreError::io(attempt, path, &error);
     let metadata = fs::symlink_metadata(path).map_err(|e| fail("look at", e))?;

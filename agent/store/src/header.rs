@@ -13,22 +13,22 @@
 use peerage_types::id::NodeId;
 use sha2::{Digest, Sha256};
 
-/// The format of the file that this version writes.
+/// The journal format version that this release writes.
 pub(super) const FORMAT: u16 = 1;
 
-/// How long a header is. Records begin behind it.
+/// Length of the header, in bytes. Records follow it.
 pub(super) const HEADER_LEN: usize = 64;
 
 const MAGIC: &[u8; 14] = b"peerage-store\0";
 
-/// What the first bytes of a file say.
+/// A parsed journal header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Header {
-    /// A journal of this format.
+    /// A journal in the current format, with its owner.
     Of(NodeId),
     /// A journal of a format that this version does not read.
     Format(u16),
-    /// The bytes are no header, or a damaged one.
+    /// The header is missing or damaged.
     Damaged,
 }
 
@@ -46,7 +46,7 @@ impl Header {
         }
     }
 
-    /// Whether a file begins as a journal does, whatever its format.
+    /// Returns whether `bytes` start with the journal magic, regardless of the format version.
     pub(super) fn is_of_journal(bytes: &[u8]) -> bool {
         bytes.get(..14) == Some(MAGIC)
     }
@@ -64,7 +64,7 @@ impl Header {
 
 #[cfg(test)]
 impl Header {
-    /// The same file, with a header that names this format.
+    /// Returns a copy of `file` whose header has this format version.
     pub(super) fn of_format(format: u16, file: &[u8]) -> Vec<u8> {
         let mut file = file.to_vec();
         file[14..16].copy_from_slice(&format.to_be_bytes());

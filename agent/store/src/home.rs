@@ -1,14 +1,14 @@
-//! A data folder, opened: a key and a journal that belong together.
+//! Opens the data directory and checks that its key and journal belong together.
 //!
-//! Three files say who the node is: `node.key`, the journal's own first bytes and first record, and
-//! `node.about`. The journal decides. The start fails when the key is missing, damaged or another
-//! node's, or when the journal is missing or another node's. The agent never takes a lost file for
-//! a new folder: the host would become another node, or a member whose acknowledged changes no
-//! other member accepts.
+//! Three files identify the node: `node.key`, the journal (its header and first record), and
+//! `node.about`. The journal is authoritative. Startup fails if the key is missing, damaged or
+//! another node's, or if the journal is missing or another node's. A lost file is never mistaken
+//! for a new directory: the host would become a different node, or a member whose acknowledged
+//! changes no other member accepts.
 //!
-//! In a new folder the agent first writes the key under another name, then the journal, and then
-//! renames the key to `node.key`. So where `node.key` is found, there was a journal, and where a
-//! journal is found, there was a key.
+//! In a new directory, the agent writes the key under a temporary name, then the journal, and then
+//! renames the key to `node.key`. The presence of either file therefore proves that the other
+//! existed.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,43 +26,43 @@ use super::key::{self, KeyFile, NewKey};
 use super::whose::{self, Trace};
 use super::{Backup, Folder, Image, Store, StoreError, archive, backup, files};
 
-/// A data folder whose parts belong together.
+/// An opened data directory with a matching key and journal.
 #[derive(Debug)]
 pub struct Home {
     /// The node's key.
     pub key: Keypair,
-    /// The journal, on a thread of its own.
+    /// The journal, running on its own thread.
     pub store: Store,
-    /// What the journal holds, and what of it is damaged.
+    /// The state recovered from the journal, including any damage.
     pub image: Image,
-    /// The content of `node.about`; `None` where the file is missing, damaged or another node's.
+    /// The contents of `node.about`; `None` if the file is missing, damaged or another node's.
     pub about: Option<About>,
-    /// Whether the journal lost its end, and with it commits that had been acknowledged.
+    /// Whether the journal was truncated and lost acknowledged commits.
     pub is_behind: bool,
-    /// Where it is.
+    /// The directory's path.
     folder: PathBuf,
 }
 
-/// What [`Home::set_aside`] moved away, and where it is kept.
+/// The node data that [`Home::set_aside`] archived, and its new location.
 #[derive(Debug)]
 pub struct SetAside {
-    /// The node that the folder belonged to, where that could be read.
+    /// The node that the directory belonged to, if that could be read.
     pub was: Option<NodeId>,
-    /// Where all but the key is kept.
+    /// The backup directory that holds the moved files.
     pub backup: PathBuf,
-    /// Where the key's file is kept, if there was one.
+    /// The new path of the key file, if there was one.
     pub key: Option<PathBuf>,
-    /// What the journal held, where it could be read.
+    /// The journal's contents, if they could be read.
     pub image: Option<Image>,
 }
 
 impl Home {
-    /// Opens a data folder, and makes a new node in a new one. The call blocks while it reads, so
-    /// the agent makes it only at its start.
+    /// Opens a data directory, creating a new node if it is empty. Blocks while reading, so call it
+    /// only at startup.
     ///
     /// # Errors
-    /// [`StoreError`]; the key and the journal that were there are kept. Damage is no error as long
-    /// as it is certain which node the folder belongs to; the image then names the damage.
+    /// [`StoreError`]; the existing key and journal are preserved. Damage is not an error as long
+    /// as the directory's node is certain, and is reported in the recovered state.
     pub fn open(folder: Arc<Folder>) -> Result<Self, StoreError> {
         let path = folder.path().to_owned();
         let about = About::read(&path)?;
@@ -106,17 +106,17 @@ impl Home {
         Ok(Self { key, store, image, about, is_behind, folder: path })
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.folder
     }
 
-    /// What the backups hold that can be read, the newest first.
+    /// Returns the contents of the readable backups, newest first.
     pub fn backups(&self) -> impl Iterator<Item = Image> + use<> {
         archive::images(&self.folder.join(archive::BACKUPS))
     }
 
-    /// The error for a start that must stop because too little of the journal's contents is left.
+    /// Returns the error that aborts startup because too little of the journal survives.
     pub fn lost(&self, what: &str) -> StoreError {
         let journal = self.folder.join(journal::NAME);
         let about = self.about.clone().map_or(Found::Missing, Found::Whole);
@@ -125,9 +125,9 @@ impl Home {
         StoreError::unfit(&self.folder, what, BRING_JOURNAL).of(whose)
     }
 
-    /// Moves all files that make the folder's node into a backup of that name, whatever state they
-    /// are in. The key's file stays in the folder, under a name of its own. After a crash some files
-    /// are still in their place, and the next call moves them.
+    /// Moves all of the node's files into a backup called `name`, whatever their state. The key
+    /// file stays in the directory under a new name. A crash may leave some files in place; the
+    /// next call moves them.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -154,8 +154,7 @@ impl Home {
         let backup = archive::set_aside(path, name, &files)?;
         let place = path.join(key::NAME);
         if is_there(&place)? {
-            // The backup is complete only with the key. A second name for its file takes no room on a disk
-            // that may be full.
+            // The backup needs the key too. A hard link takes no space on a disk that may be full.
             let copied = fs::symlink_metadata(&place).and_then(|found| match found.is_file() {
                 true => fs::hard_link(&place, backup.join(key::NAME))
                     .or_else(|_| fs::copy(&place, backup.join(key::NAME)).map(drop)),
@@ -166,15 +165,16 @@ impl Home {
         Ok(SetAside { was, backup, key: key::keep(path)?, image })
     }
 
-    /// Makes the folder that of the node whose backup this is, with its key. What lay there is set aside
-    /// under `name`, and returned. `beside` is kept under names, too.
+    /// Restores the backup's node, including its key, into the data directory. Existing data is
+    /// archived under `name` and returned. `beside` is added to the metadata.
     ///
     /// # Errors
-    /// [`StoreError`]. Where the new files could not be written, the folder is as it was. Where they could
-    /// not be put in their places, what lay there may be set aside; it can be tried again.
+    /// [`StoreError`]. If the new files could not be written, the directory is unchanged. If they
+    /// could not be moved into place, the old data may already be archived, and the call can be
+    /// retried.
     ///
     /// # Panics
-    /// The backup has no key.
+    /// If the backup has no key.
     pub fn bring_back(
         folder: &Arc<Folder>,
         name: &str,
@@ -196,15 +196,14 @@ impl Home {
 const BRING_JOURNAL: &str = "Bring the journal back from a backup of this host";
 const BRING_KEY: &str = "Bring node.key back from a backup of this host";
 
-/// Makes a new folder a node's.
+/// Initializes a new node in an empty data directory.
 fn make(folder: &Folder) -> Result<(), StoreError> {
     let new = NewKey::prepare(folder.path())?;
     Journal::create(folder, &new.node_id())?;
     new.publish().map(drop)
 }
 
-/// The key of the node that the journal belongs to. Finishes a change of the key that a crash cut
-/// off.
+/// Returns the key of the journal's owner. Completes a key change that a crash interrupted.
 fn fitting_key(
     path: &Path,
     found: KeyFile,
@@ -275,8 +274,8 @@ fn no_journal(path: &Path, key: &KeyFile, about: &Found) -> StoreError {
     StoreError::unfit(path, what, bring).of(whose)
 }
 
-/// The owner of a journal whose own word for it is lost: the node of the key, if `node.about` or
-/// the signed changes name the same node.
+/// Infers the owner of a journal whose owner record is lost: the key's node, if `node.about` or the
+/// signed changes confirm it.
 fn vouched(image: &Image, key: &KeyFile, about: &Found) -> Option<NodeId> {
     let KeyFile::Whole(key) = key else { return None };
     let node = key.node_id();
@@ -297,8 +296,8 @@ fn is_there(path: &Path) -> Result<bool, StoreError> {
     files::is_there(path).map_err(|e| StoreError::io("look at", path, &e))
 }
 
-/// Warns of bytes at the journal's end that are no whole commit, unless the journal is known to
-/// have lost acknowledged commits.
+/// Warns about an incomplete commit at the end of the journal, unless the journal is known to have
+/// lost acknowledged commits.
 fn tell(journal: &Journal, image: &Image, is_behind: bool) {
     let (torn, changes) = (journal.torn(), image.changes.len());
     if torn > 0 && !is_behind {

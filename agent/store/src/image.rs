@@ -1,4 +1,4 @@
-//! What a disk holds: the state that its records add up to.
+//! The state recovered by replaying a disk's records, and reports of damage.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,44 +6,43 @@ use std::sync::Arc;
 
 use peerage_crdt::{Dot, Floor, Writer};
 
-/// Everything that was committed and can be read.
+/// All committed state that can be read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Image {
-    /// The changes, as they were signed, in the order of their dots.
+    /// The signed changes, sorted by dot.
     pub changes: Vec<Arc<[u8]>>,
-    /// How far each writer was seen. It covers no change that was lost to damage, so that what
-    /// is missing comes back from the other nodes.
+    /// The version vector. It excludes changes lost to damage, so that they are fetched again from
+    /// other nodes.
     pub seen: Vec<(Writer, u64)>,
-    /// What is left of latest changes that were forgotten.
+    /// The signed heads that remain of writers' latest changes after those were discarded.
     pub tallies: Vec<Arc<[u8]>>,
-    /// What the members had agreed on. Where a change was lost it is empty: the node does not hold
-    /// what they count on, and takes all over from a member.
+    /// The GC watermark. It is empty if a change was lost: the node then lacks data that the
+    /// members assume it has, and must resync from one of them.
     pub floor: Floor,
-    /// What is kept under names.
+    /// The metadata, by name.
     pub meta: BTreeMap<String, Vec<u8>>,
     /// What could not be read.
     pub damage: Damage,
 }
 
-/// What was committed once and cannot be read any more. None of it is in the image.
+/// Committed data that can no longer be read, and is missing from the recovered state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Damage {
-    /// Changes that no longer match their checksum, in the order of their dots.
+    /// Changes with a bad checksum, sorted by dot.
     pub changes: Vec<Dot>,
-    /// Names whose value no longer matches its checksum.
+    /// Metadata names whose value has a bad checksum.
     pub meta: Vec<String>,
-    /// How many stretches are so damaged that not even the names of their records can be read. With
-    /// one such stretch anything can be missing, so `seen` is then empty.
+    /// The number of regions too damaged to identify their records. If there are any, anything may
+    /// be missing, so `seen` is empty.
     pub unnamed: usize,
-    /// Whether what the members had agreed on no longer matches its checksum.
+    /// Whether the GC watermark has a bad checksum.
     pub floor: bool,
-    /// Whether the beginning of the file, which names its node, cannot be read. The rest may be
-    /// sound.
+    /// Whether the file header, which identifies the node, is unreadable. The rest may be intact.
     pub header: bool,
 }
 
 impl Damage {
-    /// Whether everything could be read.
+    /// Returns whether there is no damage.
     pub fn is_none(&self) -> bool {
         *self == Self::default()
     }
@@ -79,13 +78,13 @@ impl fmt::Display for Damage {
     }
 }
 
-/// What a self-check found.
+/// The result of an integrity check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     /// How many records were read, superseded ones included.
     pub records: u64,
     /// How many bytes were read.
     pub bytes: u64,
-    /// What does not match its checksum.
+    /// The data with bad checksums.
     pub damage: Damage,
 }

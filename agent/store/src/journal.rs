@@ -1,10 +1,9 @@
-//! The disk in life: one file to which each commit is appended and synced.
+//! The production storage backend: an append-only log file, synced on each commit.
 //!
-//! An isolated commit is one `pwrite` and one `fdatasync`. Superseded records stay in the file
-//! until it is more than twice as large as the records that still count and larger than
-//! [`COMPACT_BYTES_MIN`], or until a caller asks. Then the records that count are copied into a new
-//! file, which is synced and renamed over the old one, so that a crash leaves the old file or the
-//! new one.
+//! A single commit costs one `pwrite` and one `fdatasync`. The file is compacted when it exceeds
+//! both [`COMPACT_BYTES_MIN`] and twice the size of its live records, or on request. Compaction
+//! copies the live records into a new file, syncs it and renames it over the old one, so a crash
+//! leaves one of the two.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
@@ -25,13 +24,14 @@ use super::replay::{Contents, Replay};
 use super::scan::{Located, scan};
 use super::{Damage, Disk, Failure, Image, Report, StoreError, Write};
 
-/// Below this size a file is never compacted.
+/// Minimum file size for automatic compaction, in bytes.
 pub(super) const COMPACT_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
-/// The name of the file in the data folder.
+/// The file name in the data directory.
 pub(super) const NAME: &str = "journal";
 
-/// The names beside it: a new file until it is whole, what was damaged, and an end that was cut off.
+/// Names of the companion files: the temporary file of a rewrite, the copy of a damaged journal,
+/// and a torn tail.
 pub(super) const FRESH: &str = "journal.new";
 pub(super) const DAMAGED: &str = "journal.damaged";
 pub(super) const TORN: &str = "journal.torn";
@@ -40,50 +40,49 @@ pub(super) const TORN: &str = "journal.torn";
 pub(super) const LOST_ALL: &str =
     "it was cut off within its first records: all that it held is lost";
 
-/// The journal of a data folder. It holds the folder, and so its lock.
+/// The journal of a data directory. It keeps the directory locked.
 #[derive(Debug)]
 pub struct Journal {
     folder: Arc<Folder>,
     path: PathBuf,
     file: File,
-    /// The node that the journal belongs to; `None` where neither the header nor a record names it
-    /// any more.
+    /// The node that owns the journal; `None` if neither the header nor a record identifies it.
     owner: Option<NodeId>,
-    /// What the node is called, once that is known.
+    /// The node's label, once it is known.
     label: Option<Label>,
-    /// The offset of the next commit, behind the last one that counts.
+    /// The offset of the next commit, right after the last valid one.
     end: u64,
     /// The number of the last commit.
     commit: u64,
-    /// The sizes of the records that still count.
+    /// The sizes of the live records.
     live: Live,
-    /// `tidy` rewrites the file only when it is longer than this, in bytes. A failed rewrite raises
-    /// it, so that a disk without room for the copy is not asked again after every commit.
+    /// `tidy` rewrites the file only if it is longer than this, in bytes. A failed rewrite raises
+    /// it, so that a full disk is not retried after every commit.
     rewritten_from: u64,
     /// Whether the last rewrite failed. The next one waits until the file is longer than
     /// `rewritten_from`.
     rewrite_failed: bool,
-    /// Something before `end` cannot be read.
+    /// Whether anything before `end` is unreadable.
     damaged: bool,
-    /// What rewrites of the file had to leave out since the agent started. The agent still has it in
-    /// memory, and the file does not name it any more.
+    /// Damaged data dropped by rewrites since the agent started. The agent still has it in memory,
+    /// but the file no longer mentions it.
     lost: Damage,
-    /// How many bytes lie behind `end`: the remains of a commit that was never finished, or of
-    /// commits that the disk damaged.
+    /// The number of bytes after `end`: the remains of an unfinished commit, or of commits that the
+    /// disk damaged.
     torn: u64,
-    /// Whether a mark closes the file.
+    /// Whether the file ends with a close marker.
     is_marked: bool,
-    /// Whether the file's own first bytes cannot be read.
+    /// Whether the header is unreadable.
     is_headless: bool,
-    /// Whether the file has lost a part of what it was created with.
+    /// Whether the file was truncated within the contents that it was created with.
     is_cut: bool,
-    /// Set once it is unknown what reached the disk. After a failed sync the kernel may show
-    /// bytes that the disk never got, so nothing more can be promised on top of them.
+    /// Set once the on-disk state is unknown. After a failed sync the page cache may show bytes
+    /// that the disk never received, so no later commit can be guaranteed.
     failed: Option<StoreError>,
 }
 
 impl Journal {
-    /// Makes the journal of a folder that has none, durably.
+    /// Durably creates the journal in a data directory that has none.
     pub(super) fn create(folder: &Folder, owner: &NodeId) -> Result<(), StoreError> {
         let (path, fresh) = (folder.path().join(NAME), folder.path().join(FRESH));
         files::remove(&fresh).map_err(|e| StoreError::io("remove", &fresh, &e))?;
@@ -91,11 +90,11 @@ impl Journal {
         rename(&fresh, &path)
     }
 
-    /// Opens the journal of a data folder. It does not change the file: a commit that a power cut
-    /// tore was not acknowledged, and the next commit cuts it off. Answers with what it holds, too.
+    /// Opens the journal of a data directory and returns it with its contents. The file is not
+    /// modified: a torn commit was never acknowledged, and the next commit truncates it.
     ///
     /// # Errors
-    /// [`StoreError`]: another format, a file that is no journal, or the operating system.
+    /// [`StoreError`] for an unsupported format, a file that is not a journal, or an I/O error.
     pub fn open(folder: Arc<Folder>) -> Result<(Self, Image), StoreError> {
         let path = folder.path().join(NAME);
         let fail = |error: io::Error| StoreError::io("open", &path, &error);
@@ -136,8 +135,8 @@ impl Journal {
                 _ => journal.is_none(read),
             });
         }
-        // A new file ends with a mark and is synced before it gets its name. A file without any
-        // mark has lost a part of that.
+        // A new file ends with a marker and is synced before it is renamed, so a file without any
+        // marker has been truncated.
         journal.is_cut = !contents.marked && !journal.damaged;
         journal.is_headless = header == Header::Damaged;
         journal.damaged |= journal.is_headless || contents.owner != journal.owner;
@@ -145,7 +144,7 @@ impl Journal {
         Ok((journal, image))
     }
 
-    /// Why a file without a header and without any record is no journal.
+    /// Returns the error for a file with neither a header nor any record.
     fn is_none(&self, read: usize) -> StoreError {
         match read {
             0 => self.unfit("it is empty: all that it held is lost"),
@@ -162,8 +161,8 @@ impl Journal {
         )
     }
 
-    /// Scans the file for the end of the last commit that counts. Values are held as `keep` says, and `size` tells how
-    /// many bytes such a value has.
+    /// Scans the file and positions the journal after its last valid commit. `keep` converts each
+    /// value for storage, and `size` returns the length of a converted value.
     fn resume<V>(
         &mut self,
         keep: impl FnMut(&[u8], Located) -> V,
@@ -181,8 +180,8 @@ impl Journal {
         Ok(replay.contents)
     }
 
-    /// Cuts off the bytes behind the last commit, and keeps them in a file aside: if no power cut
-    /// left them, they are the remains of acknowledged commits that the disk damaged.
+    /// Truncates the bytes after the last commit and saves them to a separate file. Unless a power
+    /// failure left them, they are the remains of acknowledged commits that the disk damaged.
     fn cut_off(&mut self) -> Result<(), StoreError> {
         if self.torn == 0 {
             return Ok(());
@@ -198,7 +197,7 @@ impl Journal {
             to.sync_all()
         };
         if let Err(error) = keep() {
-            // The torn end counts for nothing, so a full disk without room for it does not stop the
+            // The torn tail is not needed, so failing to save it on a full disk must not block the
             // commit.
             tracing::warn!(%error, path = %kept.display(), "the torn end could not be kept");
         }
@@ -208,39 +207,40 @@ impl Journal {
         Ok(())
     }
 
-    /// The node that the journal belongs to, where that is known.
+    /// Returns the node that owns the journal, if known.
     pub(super) fn owner(&self) -> Option<NodeId> {
         self.owner
     }
 
-    /// Sets the node that the journal belongs to, where the journal's own word for it was lost.
+    /// Sets the owner of a journal whose owner record was lost.
     pub(super) fn belongs_to(&mut self, node: NodeId) {
         self.owner = Some(node);
     }
 
-    /// How many commits there were, compacted ones included.
+    /// Returns the number of commits, including compacted ones.
     pub(super) fn commits(&self) -> u64 {
         self.commit
     }
 
-    /// Whether the file has lost a part of what it was created with, which no power cut can do.
+    /// Returns whether the file was truncated within its initial contents, which a power failure
+    /// cannot cause.
     pub(super) fn is_cut(&self) -> bool {
         self.is_cut
     }
 
-    /// How many bytes lie behind the last commit that counts.
+    /// Returns the number of bytes after the last valid commit.
     pub(super) fn torn(&self) -> u64 {
         self.torn
     }
 
-    /// Replaces the journal by a new file that holds only the records that still count. A copy of a
-    /// damaged journal is kept aside for the operator.
+    /// Replaces the journal with a new file that holds only the live records. If the journal is
+    /// damaged, a copy is kept for the operator.
     fn rewrite(&mut self) -> Result<(), StoreError> {
         self.cut_off()?;
         let fresh = self.folder.path().join(FRESH);
         files::remove(&fresh).map_err(|e| StoreError::io("remove", &fresh, &e))?;
         let lost = self.copy_to(&fresh).inspect_err(|_| {
-            // The partial copy would take room on a disk that may be full.
+            // The partial copy would waste space on a disk that may be full.
             let _ = files::remove(&fresh);
         })?;
         if self.damaged {
@@ -274,16 +274,16 @@ impl Journal {
         image
     }
 
-    /// What a scan of the file found damaged.
+    /// Returns the damage found by a scan of the file.
     fn damage<V>(&self, replay: &Replay<V>) -> Damage {
         let mut damage = replay.contents.damage();
-        // Everything before `end` was acknowledged, also the last commit, so an end that is missing
-        // here is damage and no torn commit.
+        // Everything before `end` was acknowledged, so a missing tail here is damage, not a torn
+        // write.
         damage.unnamed += usize::from(replay.end < self.end);
         damage
     }
 
-    /// Writes `node.about`: whose journal this is, and how many commits it has.
+    /// Writes `node.about` with the journal's owner and commit count.
     fn write_about(&self, commit: u64) -> Result<(), StoreError> {
         match (&self.label, self.owner) {
             (Some(label), Some(node)) => {
@@ -294,12 +294,12 @@ impl Journal {
         }
     }
 
-    /// Puts the records of one commit behind the last, durably.
+    /// Appends the encoded records of one commit and syncs them.
     fn append(&mut self, out: &[u8]) -> Result<(), StoreError> {
         if let Err(error) = self.file.write_all_at(out, self.end) {
             let error = self.error("write", &error);
-            // After a lack of room the journal can go on without a new start, if no half commit is
-            // left in it.
+            // Running out of space is recoverable without a restart, provided that the partial
+            // commit is truncated.
             let passes = matches!(
                 error,
                 StoreError::Failed { failure: Failure::Full | Failure::TooLarge, .. }
@@ -323,7 +323,7 @@ impl Journal {
         StoreError::io(attempt, &self.path, error)
     }
 
-    /// The data folder.
+    /// Returns the data directory.
     pub fn folder(&self) -> &Arc<Folder> {
         &self.folder
     }
@@ -423,7 +423,7 @@ impl Disk for Journal {
         if rebound.is_err() && self.failed.is_none() {
             self.owner = before;
         }
-        // The label and `node.about` were those of the node before.
+        // The label and `node.about` describe the previous owner.
         self.label = None;
         let about = self.folder.path().join(about::NAME);
         rebound
@@ -439,7 +439,7 @@ impl Disk for Journal {
             record::append(&mut out, self.end, place, &Subject::Mark, &[]);
             self.append(&out)?;
             self.is_marked = true;
-            // `node.about` does not count the mark, so a mark that gets lost does not look like a
+            // `node.about` does not count the marker, so losing the marker does not look like a
             // lost commit.
             self.write_about(before)?;
         }
@@ -447,16 +447,16 @@ impl Disk for Journal {
     }
 }
 
-/// The contents of a journal file that no agent writes to any more.
+/// Reads the contents of a journal file that is no longer written to.
 pub(super) fn read(path: &Path) -> io::Result<Image> {
     let file = files::open(path, OpenOptions::new().read(true))?;
     let scanned = scan(&file, file.metadata()?.len(), |value, _| value.into())?;
     Ok(image(scanned.replay.contents))
 }
 
-/// Writes a new journal file, durable when this returns. Each record is a commit of its own, so
-/// that later damage to one spares the others, and a mark shows the last to be whole. The commits
-/// are numbered on from `before`, so that their number never falls.
+/// Durably writes a new journal file. Each record is its own commit, so that damage to one does not
+/// affect the others, and a final marker confirms the last. Commit numbers continue from `before`,
+/// so they never decrease.
 pub(super) fn create<V>(
     path: &Path,
     owner: &NodeId,
@@ -506,7 +506,7 @@ pub(super) fn create<V>(
     attempt().map_err(|e| StoreError::io("create", path, &e))
 }
 
-/// The contents as an image.
+/// Converts replayed contents into the recovered state.
 pub(super) fn image(contents: Contents<Value>) -> Image {
     let floor = contents.floor(|value| Ok(value.clone())).unwrap_or_default();
     Image {
@@ -519,14 +519,14 @@ pub(super) fn image(contents: Contents<Value>) -> Image {
     }
 }
 
-/// Gives a file another name, durably.
+/// Renames a file and syncs its directory.
 pub(super) fn rename(from: &Path, to: &Path) -> Result<(), StoreError> {
     fs::rename(from, to)
         .and_then(|()| files::sync_folder_of(to))
         .map_err(|e| StoreError::io("create", to, &e))
 }
 
-/// Reads the beginning of a file, as much of it as there is.
+/// Reads from the start of a file until `bytes` is full or the file ends.
 fn read_up_to(file: &File, bytes: &mut [u8]) -> io::Result<usize> {
     let mut read = 0;
     loop {

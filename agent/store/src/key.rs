@@ -1,13 +1,13 @@
-//! The file of the node's key, which is the node's identity.
+//! The node's key file, which holds its identity.
 //!
-//! The file has a few lines of text: the Ed25519 seed, the id of its node, and a checksum over
-//! both, so that a flipped bit never makes another node. A file that other users may read is closed
-//! to them with a warning when the folder is opened, rather than refused, since the folder around
-//! it belonged to us.
+//! The file is a few lines of text: the Ed25519 seed, the node id, and a checksum over both, so
+//! that a bit flip never yields a different node. If other users can read the file, opening the
+//! data directory tightens its permissions with a warning rather than failing, since the directory
+//! itself is ours.
 //!
-//! The journal names its node, too, and decides which key is valid. So a new key is first written
-//! under another name ([`NewKey`]), then the journal is made the new node's, and then the key gets
-//! its final name. After a crash the next start finishes this.
+//! The journal also names its node, and determines which key is valid. A new key is therefore
+//! written under a temporary name ([`NewKey`]), then the journal is rebound to the new node, and
+//! then the key is renamed. After a crash, the next start completes the change.
 
 use std::fs;
 use std::io;
@@ -21,34 +21,34 @@ use ring::rand::{SecureRandom, SystemRandom};
 use super::header::FORMAT;
 use super::{StoreError, files};
 
-/// The name of the file in the data folder.
+/// The file name in the data directory.
 pub(super) const NAME: &str = "node.key";
 
-/// The name of a new key until the journal belongs to its node.
+/// The file name of a new key until the journal is rebound to its node.
 pub(super) const FRESH: &str = "node.key.new";
 
-/// The name of a new key's file until it is whole.
+/// The temporary file name used while a new key is written.
 const PARTIAL: &str = "node.key.part";
 
-/// The name under which a replaced key is kept; further ones are `node.key.old-2` and so on.
+/// The file name of a replaced key; further ones are `node.key.old-2` and so on.
 const KEPT: &str = "node.key.old";
 
-/// How many replaced keys may be kept.
+/// Maximum number of replaced keys that are kept.
 const KEPT_MAX: usize = 1000;
 
-/// How a key's file was found.
+/// The result of reading a key file.
 #[derive(Debug)]
 pub(super) enum KeyFile {
     Missing,
-    /// Its checksum does not hold, or it is no key at all.
+    /// The checksum is wrong, or the file is not a key.
     Damaged,
-    /// One line of 64 hex digits, as format 1 had it.
+    /// The legacy format 1: one line of 64 hex digits.
     Older,
     Whole(Box<Keypair>),
 }
 
 impl KeyFile {
-    /// Looks at a file of the data folder.
+    /// Reads and classifies the key file at `path`.
     pub(super) fn read(path: &Path) -> Result<Self, StoreError> {
         let bytes = files::read_small(path).map_err(|e| StoreError::io("read", path, &e))?;
         Ok(match bytes {
@@ -61,7 +61,7 @@ impl KeyFile {
         })
     }
 
-    /// The key, if it is whole and this node's.
+    /// Returns the key if it is intact and belongs to `node`.
     pub(super) fn of(&self, node: &NodeId) -> Option<&Keypair> {
         match self {
             Self::Whole(key) if key.node_id() == *node => Some(key),
@@ -74,7 +74,7 @@ impl KeyFile {
     }
 }
 
-/// A new key, on disk, that is not in its place yet.
+/// A new key that is on disk but not yet under its final name.
 #[derive(Debug)]
 pub struct NewKey {
     key: Keypair,
@@ -82,10 +82,10 @@ pub struct NewKey {
 }
 
 impl NewKey {
-    /// Makes a key and writes it beside the present one. The folder must be locked.
+    /// Generates a key and writes it beside the current one. The directory must be locked.
     ///
     /// # Errors
-    /// [`StoreError`]; the present key stays what it is.
+    /// [`StoreError`]; the current key is unchanged.
     pub fn prepare(folder: &Path) -> Result<Self, StoreError> {
         let mut seed = [0; 32];
         SystemRandom::new().fill(&mut seed).map_err(|_| {
@@ -97,31 +97,30 @@ impl NewKey {
         Ok(Self { key, folder: folder.to_owned() })
     }
 
-    /// The node that it makes.
+    /// Returns the node id of the new key.
     pub fn node_id(&self) -> NodeId {
         self.key.node_id()
     }
 
-    /// Gives the key its final name, now that the journal belongs to its node. The key that was
-    /// there is kept, under the returned path.
+    /// Renames the key to its final name, once the journal belongs to its node. Returns the key,
+    /// and the path at which the previous key is kept.
     ///
     /// # Errors
-    /// [`StoreError`]; the next start then finishes the change.
+    /// [`StoreError`]; the next start then completes the change.
     pub fn publish(self) -> Result<(Keypair, Option<PathBuf>), StoreError> {
         let kept = publish(&self.folder)?;
         Ok((self.key, kept))
     }
 }
 
-/// Writes a key beside the present one, from where [`publish`] gives it its final name.
+/// Writes a key beside the current one, for [`publish`] to rename.
 pub(super) fn prepare(folder: &Path, key: &Keypair) -> Result<(), StoreError> {
     let path = folder.join(FRESH);
     files::replace(&path, &folder.join(PARTIAL), text(key).as_bytes())
         .map_err(|e| StoreError::io("create", &path, &e))
 }
 
-/// Gives the new key its final name; the key that was there is kept for good, under a name of its
-/// own.
+/// Renames the new key to its final name. The previous key is kept permanently under another name.
 pub(super) fn publish(folder: &Path) -> Result<Option<PathBuf>, StoreError> {
     let (path, fresh) = (folder.join(NAME), folder.join(FRESH));
     let kept = keep(folder)?;
@@ -131,7 +130,7 @@ pub(super) fn publish(folder: &Path) -> Result<Option<PathBuf>, StoreError> {
     Ok(kept)
 }
 
-/// Moves the key's file, whatever it holds, to the first free name of a replaced key.
+/// Moves the key file, whatever its contents, to the first unused name for a replaced key.
 pub(super) fn keep(folder: &Path) -> Result<Option<PathBuf>, StoreError> {
     let path = folder.join(NAME);
     let fail = |e: io::Error| StoreError::io("keep", &path, &e);
@@ -150,14 +149,14 @@ pub(super) fn keep(folder: &Path) -> Result<Option<PathBuf>, StoreError> {
     Err(StoreError::io("replace", &path, &full))
 }
 
-/// The file of a key.
+/// Serializes a key in the key file format.
 pub(super) fn text(key: &Keypair) -> String {
     let seed = HEXLOWER.encode(&key.seed());
     let node = key.node_id();
     files::sealed(NAME, &format!("peerage node key, format {FORMAT}\nseed {seed}\nnode {node}\n"))
 }
 
-/// The key that a file holds; `None` where its checksum does not hold.
+/// Parses a key file, or returns `None` if its checksum is wrong.
 pub(super) fn parse(bytes: &[u8]) -> Option<Keypair> {
     let text = files::opened(NAME, bytes)?;
     let seed = text.lines().find_map(|line| line.strip_prefix("seed "))?;
@@ -192,7 +191,7 @@ mod tests {
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "the lock and the key");
     }
 
-    /// A second change of identity once overwrote the only copy of the first key.
+    /// A second identity change must not overwrite the only copy of the first key.
     #[test]
     fn every_key_that_is_replaced_is_kept_beside_the_new_one() {
         let dir = tempfile::tempdir().unwrap();
@@ -211,7 +210,7 @@ mod tests {
         }
     }
 
-    /// One flipped bit in the file once made another identity.
+    /// A bit flip in the file must not yield a different identity.
     #[test]
     fn no_flipped_bit_and_no_cut_makes_another_key() {
         let dir = tempfile::tempdir().unwrap();

@@ -1,16 +1,15 @@
-//! The disk, from which an agent comes back after a restart. Everything that the agent knows lives
-//! in memory elsewhere.
+//! Durable storage, from which an agent recovers its in-memory state after a restart.
 //!
-//! A [`Store`] promises: what a commit acknowledged survives a kill and a power cut; the writes of
-//! one commit take effect together or not at all, in the order in which they were handed in; all
-//! who wait while one commit runs share the next, and its one `fdatasync`; an idle store writes
-//! nothing; a second agent on the same data folder is refused.
+//! A [`Store`] guarantees that an acknowledged commit survives a kill or power failure, and that
+//! the writes of a commit apply atomically and in order. Callers that queue while a commit runs
+//! share the next one and its single `fdatasync` (group commit). An idle store writes nothing, and
+//! a second agent on the same data directory is refused.
 //!
-//! Underneath is a [`Disk`]: a [`Journal`] file in life, a [`MemoryDisk`] in tests and simulation.
-//! The journal is ours because neither library that we measured meets the targets of an isolated
-//! write: redb 4 writes 30 KB for 600 bytes, and fjall 3 refuses to open after a power cut that
-//! tears the last batch within a large value. An agent that holds everything in memory needs no
-//! index on disk, only the order of what happened.
+//! The backend is a [`Disk`]: a [`Journal`] file in production, or a [`MemoryDisk`] in tests and
+//! simulation. The journal is custom because neither library that we measured meets the targets for
+//! a single write: redb 4 writes 30 KB for 600 bytes, and fjall 3 refuses to open after a power
+//! failure tears the last batch within a large value. An agent that holds everything in memory
+//! needs only an ordered log on disk, not an index.
 
 mod about;
 mod archive;
@@ -59,85 +58,84 @@ pub use record::{META_NAME_BYTES_MAX, VALUE_BYTES_MAX};
 pub use whose::Trace;
 pub use writer::{DiskOwner, GROUP_BYTES_MAX, Health, Store};
 
-/// One thing to put on disk.
+/// One write operation within a commit.
 #[derive(Debug, Clone)]
 pub enum Write {
-    /// A step of the replica. The last `Seen` of a writer holds, also where it is lower.
+    /// A replica operation. A writer's last `Seen` wins, even if it is lower.
     Replica(StoreOp),
-    /// Keep a value under a name, instead of the one that was there.
+    /// Set a metadata value, replacing any previous one.
     Meta {
         /// At most [`META_NAME_BYTES_MAX`] bytes.
         name: &'static str,
         /// At most [`VALUE_BYTES_MAX`] bytes.
         value: Vec<u8>,
     },
-    /// Keep nothing under a name any more.
+    /// Delete a metadata value.
     MetaDelete {
         /// The name. Deleting a name that holds no value does nothing.
         name: &'static str,
     },
-    /// Forget all changes and all that was seen; what is kept under names stays.
+    /// Discard all changes and the version vector. Metadata is kept.
     ClearReplica,
-    /// All damage that was found so far is dealt with: later images do not name it any more.
+    /// Mark all damage found so far as repaired, so that later loads no longer report it.
     Mended,
 }
 
-/// What a store needs of a disk. One owner calls it, from one thread.
+/// The storage backend of a [`Store`]. It is used by one owner, on one thread.
 pub trait Disk: Send + 'static {
-    /// All that was committed, in the state after the last commit.
+    /// Returns the state after the last commit.
     ///
     /// # Errors
-    /// [`StoreError`] where the disk cannot be read. What is damaged is no error: the image leaves
-    /// it out and names it.
+    /// [`StoreError`] if the disk cannot be read. Damaged records are not an error: they are
+    /// omitted from the result and reported in it.
     fn load(&mut self) -> Result<Image, StoreError>;
 
-    /// Makes the writes durable, all or none, in their order. Nothing to write costs nothing.
+    /// Makes the writes durable, atomically and in order. An empty commit does no I/O.
     ///
     /// # Errors
-    /// [`StoreError`]. Whether the writes are there after the next start is then unknown, but
-    /// they are all there or none is. A disk that cannot tell what reached it refuses every later
-    /// commit with the same error.
+    /// [`StoreError`]. After the next start, either all of the writes are present or none. A disk
+    /// that cannot determine what was persisted fails every later commit with the same error.
     fn commit(&mut self, writes: &[Write]) -> Result<(), StoreError>;
 
     /// Reads everything back and verifies every checksum. Writes nothing.
     ///
     /// # Errors
-    /// [`StoreError`] where the disk cannot be read.
+    /// [`StoreError`] if the disk cannot be read.
     fn check(&mut self) -> Result<Report, StoreError>;
 
-    /// Writes all that is held into a new [`Journal`] file, durable when this returns. Returns what had
-    /// been committed and is not in the copy, because it is damaged.
+    /// Durably copies the contents into a new [`Journal`] file. Returns the committed data that is
+    /// missing from the copy because it is damaged.
     ///
     /// # Errors
-    /// [`StoreError`]; a part of the file may then be left.
+    /// [`StoreError`]; a partial file may remain.
     fn copy_to(&mut self, path: &Path) -> Result<Damage, StoreError>;
 
-    /// Gives back space, if there is enough to be worth it. Called after commits, when nobody
-    /// waits for the result.
+    /// Compacts the storage if enough space can be reclaimed. Called after commits, when no caller
+    /// is waiting.
     ///
     /// # Errors
-    /// [`StoreError`]; what was committed stays as it was.
+    /// [`StoreError`]; committed data is unaffected.
     fn tidy(&mut self) -> Result<(), StoreError>;
 
-    /// Gives back the space of all records that no longer count.
+    /// Reclaims the space of all superseded records.
     ///
     /// # Errors
-    /// As of [`Disk::tidy`].
+    /// As for [`Disk::tidy`].
     fn compact(&mut self) -> Result<(), StoreError>;
 
-    /// How many bytes it takes.
+    /// Returns the size on disk, in bytes.
     fn size_bytes(&self) -> u64;
 
-    /// Writes beside the contents which node they belong to. A disk that is not the folder of a
-    /// host need not do so.
+    /// Records which node the contents belong to, in a separate file. Optional for backends without
+    /// a data directory.
     ///
     /// # Errors
-    /// [`StoreError`]; the label before may still be there.
+    /// [`StoreError`]; the previous label may remain.
     fn label(&mut self, _label: &Label) -> Result<(), StoreError> {
         Ok(())
     }
 
-    /// Makes another node the owner of all that the disk holds, durably.
+    /// Durably transfers ownership of the contents to another node.
     ///
     /// # Errors
     /// [`StoreError`]; the owner after the next start is then unknown.
@@ -145,11 +143,11 @@ pub trait Disk: Send + 'static {
         Ok(())
     }
 
-    /// Marks that every commit so far was acknowledged, so that one that cannot be read later
-    /// counts as damaged and not as torn.
+    /// Writes a marker that all commits so far were acknowledged, so that an unreadable one later
+    /// counts as damage rather than a torn write.
     ///
     /// # Errors
-    /// [`StoreError`]; nothing is lost by it.
+    /// [`StoreError`]; no data is lost.
     fn close(&mut self) -> Result<(), StoreError> {
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! The size of the journal's records that still count, kept up to date with every commit. Records
-//! that were forgotten or overwritten take room that a rewrite of the file gives back.
+//! Tracks the size of the journal's live records on every commit. Deleted and overwritten records
+//! take space that compaction reclaims.
 
 use std::collections::{BTreeMap, HashMap};
 use std::mem;
@@ -10,18 +10,19 @@ use super::Write;
 use super::record::HEAD_AND_KEY_MAX;
 use super::replay::Contents;
 
-/// The sizes of the records that count. Invariant: `bytes` is their sum.
+/// The sizes of the live records. Invariant: `bytes` is their sum.
 #[derive(Debug, Default)]
 pub(super) struct Live {
     changes: Changes,
     meta: HashMap<String, u64>,
-    /// The floor as it was last written whole. The cuts since then take room that is given back.
+    /// The size of the last full GC watermark record. Later incremental GC records count as
+    /// reclaimable.
     floor: u64,
     bytes: u64,
 }
 
-/// The sizes of changes. There may be very many, and most are of a few writers, whose ids are kept
-/// once.
+/// The size of each change, grouped by writer: there are many changes but few writers, so each id
+/// is stored once.
 #[derive(Debug, Default)]
 struct Changes(BTreeMap<Writer, BTreeMap<u64, u32>>);
 
@@ -41,7 +42,7 @@ impl Changes {
 }
 
 impl Live {
-    /// The records that count among those that a scan found. `len` tells how many bytes a value has.
+    /// Computes the live sizes from scanned contents. `len` returns the length of a value.
     pub(super) fn of<V>(contents: &Contents<V>, len: impl Fn(&V) -> usize) -> Self {
         let size = |value: &V| (HEAD_AND_KEY_MAX + len(value)) as u64;
         let mut changes = Changes::default();
@@ -55,7 +56,7 @@ impl Live {
         Self { changes, meta, floor, bytes }
     }
 
-    /// Notes what was committed.
+    /// Accounts for a committed write.
     pub(super) fn note(&mut self, write: &Write) {
         let size = |len: usize| (HEAD_AND_KEY_MAX + len) as u64;
         let mut put = |dot: Dot, len: usize| (size(len), self.changes.insert(dot, size(len)));
@@ -80,7 +81,7 @@ impl Live {
         self.bytes = self.bytes + added - gone.unwrap_or(0);
     }
 
-    /// The sum of all sizes.
+    /// Returns the total size of the live records, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }

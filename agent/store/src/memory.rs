@@ -1,4 +1,4 @@
-//! A disk in memory, for unit tests and simulated agents.
+//! An in-memory storage backend, for unit tests and simulated agents.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,8 +10,8 @@ use super::record::{self, Value};
 use super::replay::Contents;
 use super::{Damage, Disk, Image, Report, StoreError, Write};
 
-/// What was committed, shared by all clones: a simulated agent that crashes drops its clone, and
-/// the next one finds what had been committed, and no more.
+/// An in-memory disk shared by all its clones. A simulated agent crashes by dropping its clone, and
+/// its successor finds exactly what was committed.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryDisk {
     held: Arc<Mutex<Held>>,
@@ -24,12 +24,12 @@ struct Held {
 }
 
 impl MemoryDisk {
-    /// How many commits there were.
+    /// Returns the number of commits so far.
     pub fn commits(&self) -> u64 {
         self.held().commits
     }
 
-    /// A separate disk with the present contents, to which another disk can be rolled back.
+    /// Returns an independent copy of the current contents, for simulating a rollback.
     pub fn snapshot(&self) -> Self {
         let held = self.held();
         let held = Held { contents: held.contents.clone(), commits: held.commits };
@@ -68,7 +68,8 @@ impl Disk for MemoryDisk {
 
     fn copy_to(&mut self, path: &Path) -> Result<Damage, StoreError> {
         let held = self.held();
-        // No host of a simulation has a folder that could be mistaken for another's.
+        // A placeholder owner is enough: simulated hosts have no data directory that could be mixed
+        // up.
         create(path, &NodeId([0; 32]), held.commits, &held.contents, |value| Ok(value.clone()))?;
         Ok(held.contents.damage())
     }

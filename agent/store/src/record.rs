@@ -1,4 +1,4 @@
-//! One record: the bytes of one write on disk, and how to know that they are whole.
+//! The on-disk format of one journal record, with its checksums.
 //!
 //! ```text
 //! offset  0  u32  length of the value
@@ -8,13 +8,14 @@
 //!         8  u64  number of the commit, from 1
 //!        16  u32  index of the record in its commit, from 0
 //!        20  8 B  checksum of the value
-//!        28  8 B  checksum of the format, its place in the file, bytes 0 to 27, and the key
+//!        28  8 B  checksum of the format, the file offset, bytes 0 to 27, and the key
 //!        36       key, then value
 //! ```
-//! Numbers are big-endian; a checksum is the first 8 bytes of a SHA-256. The value has a checksum
-//! of its own, so that a damaged value can still be named. The other checksum covers the record's
-//! place in the file, so that bytes in a wrong place are no record. [`super::header::FORMAT`] goes
-//! up when any of this changes.
+//!
+//! Numbers are big-endian, and a checksum is the first 8 bytes of a SHA-256. The value has its own
+//! checksum, so that a record with a damaged value can still be identified. The header checksum
+//! covers the file offset, so that misplaced bytes do not parse as a record. Increment
+//! [`super::header::FORMAT`] if any of this changes.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -26,14 +27,14 @@ use peerage_types::id::NodeId;
 use super::header::FORMAT;
 use super::{StoreError, Write};
 
-/// How large a record's value may be: above the largest change.
+/// Maximum size of a record's value, in bytes. Exceeds the largest change.
 pub const VALUE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// How long the name of a meta value may be.
+/// Maximum length of a metadata name, in bytes.
 pub const META_NAME_BYTES_MAX: usize = 64;
 
 pub(super) const HEAD_LEN: usize = 36;
-/// A head with the longest key.
+/// Size of a record header with the longest key, in bytes.
 pub(super) const HEAD_AND_KEY_MAX: usize = HEAD_LEN + META_NAME_BYTES_MAX;
 const WRITER_LEN: usize = 40;
 const DOT_LEN: usize = WRITER_LEN + 8;
@@ -46,25 +47,25 @@ pub(super) enum Kind {
     Meta = 4,
     MetaDelete = 5,
     ClearReplica = 6,
-    /// Holds nothing; shows that all records before it had been committed.
+    /// An empty marker which confirms that all earlier records were committed.
     Mark = 7,
-    /// Whose journal this is.
+    /// The node that owns the journal.
     Owner = 8,
-    /// The value of a name was damaged, and the name got no new value since.
+    /// A metadata value was damaged and has not been set since.
     Lost = 9,
-    /// A stretch of the former file was unreadable, and this file was written without it.
+    /// An unreadable region of the previous file was omitted from this one.
     Gap = 10,
-    /// All damage before this was dealt with.
+    /// All earlier damage has been repaired.
     Mended = 11,
-    /// What the members had agreed on.
+    /// The full GC watermark.
     Floor = 12,
-    /// One more thing on which they agreed.
+    /// One completed GC round, which advances the watermark.
     Cut = 13,
-    /// What is left of a writer's latest change that was forgotten.
+    /// The signed head that remains of a writer's discarded latest change.
     Tally = 14,
 }
 
-/// Where a record stands.
+/// A record's commit number and position within that commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) commit: u64,
@@ -72,7 +73,7 @@ pub(super) struct Place {
     pub(super) last: bool,
 }
 
-/// What a record is about, without its value.
+/// A record's kind and key, without its value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Subject {
     Put(Dot),
@@ -91,26 +92,26 @@ pub(super) enum Subject {
     Tally(Writer),
 }
 
-/// The head of a record whose own checksum held.
+/// A record header with a valid checksum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) place: Place,
     pub(super) subject: Subject,
-    /// The head and the key together, in bytes.
+    /// The length of the header and key, in bytes.
     pub(super) len: usize,
     pub(super) value_len: usize,
     value_sum: [u8; 8],
 }
 
 impl Head {
-    /// Reads the head that begins at `bytes`, which lie at `at` in the file. `None`, if the bytes
-    /// are no whole head.
+    /// Parses the record header at the start of `bytes`, whose file offset is `at`. Returns `None`
+    /// if it is not intact.
     pub(super) fn parse(bytes: &[u8], at: u64) -> Option<Self> {
         let fixed = bytes.get(..HEAD_LEN)?;
         let (kind, last) = (Kind::parse(fixed[4])?, fixed[5]);
         let key_len = usize::from(u16::from_be_bytes([fixed[6], fixed[7]]));
         let value_len = u32::from_be_bytes(array(&fixed[..4])) as usize;
-        // Cheap looks first: after damage, this is asked at every byte.
+        // Run the cheap checks first: after damage, this is called at every byte offset.
         if last > 1 || value_len > VALUE_BYTES_MAX || !kind.fits(key_len) {
             return None;
         }
@@ -131,7 +132,7 @@ impl Head {
         })
     }
 
-    /// Whether these are the bytes that were written.
+    /// Returns whether `value` matches the value checksum.
     pub(super) fn matches(&self, value: &[u8]) -> bool {
         sum(value) == self.value_sum
     }
@@ -213,7 +214,7 @@ impl Subject {
     }
 }
 
-/// A write as a record: what it is about, and its value.
+/// Converts a write into a record's subject and value.
 pub(super) fn parts(write: &Write) -> Result<(Subject, Cow<'_, [u8]>), StoreError> {
     let nothing: &[u8] = &[];
     let (subject, value): (_, Cow<'_, [u8]>) = match write {
@@ -243,23 +244,23 @@ pub(super) fn parts(write: &Write) -> Result<(Subject, Cow<'_, [u8]>), StoreErro
     Ok((subject, value))
 }
 
-/// By how many bytes a change is longer at most that was signed together with others.
+/// Maximum extra size of a change that was signed in a batch, in bytes.
 const SIGNED_TOGETHER_BYTES_MAX: usize = 192;
 
-/// About how many bytes a write takes in the journal, without making them.
+/// Estimates the size of a write in the journal, without encoding changes.
 ///
 /// # Errors
-/// [`StoreError`] where no disk would take the write.
+/// [`StoreError`] if the write exceeds a record's limits.
 pub(super) fn size(write: &Write) -> Result<usize, StoreError> {
     let value = match write {
-        // No change is larger than a value may be.
+        // A change is always within the value size limit.
         Write::Replica(StoreOp::Put(change)) => change.size_bytes() + SIGNED_TOGETHER_BYTES_MAX,
         _ => parts(write)?.1.len(),
     };
     Ok(HEAD_AND_KEY_MAX + value)
 }
 
-/// Appends a record to `out`, whose first byte will lie at `base` in the file.
+/// Appends a record to `out`, whose first byte will be at file offset `base`.
 pub(super) fn append(out: &mut Vec<u8>, base: u64, place: Place, subject: &Subject, value: &[u8]) {
     let at = base + out.len() as u64;
     let (kind, key) = subject.kind_and_key();
@@ -279,11 +280,11 @@ pub(super) fn append(out: &mut Vec<u8>, base: u64, place: Place, subject: &Subje
     out.extend_from_slice(value);
 }
 
-/// A change or a meta value, owned.
+/// The owned bytes of a change or metadata value.
 pub(super) type Value = Arc<[u8]>;
 
 fn head_sum(at: u64, fixed: &[u8], key: &[u8]) -> [u8; 8] {
-    // The checksum covers the format, so that a record of one format is no record of another.
+    // Covering the format version keeps a record of one format from parsing as another.
     array(&sha256(&[&FORMAT.to_be_bytes(), &at.to_be_bytes(), fixed, key])[..8])
 }
 

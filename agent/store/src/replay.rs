@@ -1,11 +1,10 @@
-//! From records to the state that they add up to, and what damage means for it.
+//! Replays journal records into state, distinguishing torn writes from damage.
 //!
-//! A commit counts when all of its records are there. A power cut may tear the last commit of a
-//! file: that commit was not acknowledged, and is dropped whole. Damage before the last commit is
-//! different, since the later commit shows that the damaged one had been acknowledged. Its readable
-//! records count, and its unreadable ones are named as damage. (Damage in the very last commit
-//! looks like a torn commit and is treated as one: the node then starts from a disk that is one
-//! commit older.)
+//! A commit is valid when all its records are present. A power failure may tear the last commit of
+//! a file; that commit was never acknowledged and is dropped entirely. An incomplete earlier commit
+//! is damage, since the later commit proves that it was acknowledged: its readable records are
+//! applied, and the rest are reported. Damage to the very last commit is indistinguishable from a
+//! torn write, so the node then starts from a state that is one commit older.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,21 +15,21 @@ use peerage_types::id::NodeId;
 use super::Damage;
 use super::record::{Head, Subject, Value};
 
-/// The state, with changes and meta values held as `V`.
+/// The replayed state, with changes and metadata values represented as `V`.
 #[derive(Debug, Clone)]
 pub(super) struct Contents<V> {
     pub(super) changes: BTreeMap<Dot, V>,
     pub(super) meta: BTreeMap<String, V>,
-    /// Whose journal this is.
+    /// The node that owns the journal.
     pub(super) owner: Option<NodeId>,
-    /// Whether any mark was read: a journal has one from its beginning.
+    /// Whether any marker was read. Every journal is created with one.
     pub(super) marked: bool,
     seen: BTreeMap<Writer, u64>,
-    /// What is left of latest changes that were forgotten.
+    /// The signed heads that remain of writers' discarded latest changes.
     tallies: BTreeMap<Writer, V>,
-    /// What the members had agreed on when it was last written whole.
+    /// The last full GC watermark record.
     floor: Option<V>,
-    /// The cuts since then.
+    /// The GC rounds recorded since then.
     cuts: Vec<V>,
     lost_floor: bool,
     lost_changes: BTreeSet<Dot>,
@@ -58,7 +57,7 @@ impl<V> Default for Contents<V> {
 }
 
 impl<V> Contents<V> {
-    /// Applies one record; `None` for a value that no longer matches its checksum.
+    /// Applies one record. `value` is `None` if its checksum is wrong.
     pub(super) fn apply(&mut self, subject: Subject, value: Option<V>) {
         match (subject, value) {
             (Subject::Put(dot), Some(value)) => {
@@ -101,7 +100,8 @@ impl<V> Contents<V> {
             }
             (Subject::Cut, Some(value)) => self.cuts.push(value),
             (Subject::Floor | Subject::Cut, None) => self.lost_floor = true,
-            // Who lacks one believes less of what this node has seen, and nothing is lost.
+            // Losing a signed head is harmless: peers just trust less of what this node claims to
+            // have seen.
             (Subject::Tally(writer), Some(value)) => drop(self.tallies.insert(writer, value)),
             (Subject::Tally(writer), None) => drop(self.tallies.remove(&writer)),
             (Subject::Mark, _) => self.marked = true,
@@ -124,8 +124,9 @@ impl<V> Contents<V> {
         }
     }
 
-    /// The records that carry known damage into a new file: lost names and gaps stay known until
-    /// the damage is dealt with. A lost change needs no record, since no vector covers it.
+    /// Returns the records that carry known damage into a new file, so that lost metadata and gaps
+    /// stay reported until repaired. A lost change needs none, since the version vector excludes
+    /// it.
     pub(super) fn scars(&self) -> impl Iterator<Item = Subject> {
         let lost = self.lost_meta.iter().cloned().map(Subject::Lost);
         lost.chain((self.unnamed > 0).then_some(Subject::Gap))
@@ -136,18 +137,18 @@ impl<V> Contents<V> {
         self.cuts.clear();
     }
 
-    /// Whether all is there on which the members had agreed.
+    /// Returns whether the GC watermark is valid, meaning that neither it nor any change is lost.
     fn has_floor(&self) -> bool {
         !self.lost_floor && self.lost_changes.is_empty() && self.unnamed == 0
     }
 
-    /// The floor as it was last written whole.
+    /// Returns the last full GC watermark record.
     pub(super) fn whole_floor(&self) -> Option<&V> {
         self.floor.as_ref()
     }
 
-    /// What the members had agreed on. Empty where a change was lost: then this disk does not hold
-    /// what they count on.
+    /// Returns the GC watermark. It is empty if a change was lost, since this disk then lacks data
+    /// that the members assume it has.
     pub(super) fn floor(
         &self,
         mut fetch: impl FnMut(&V) -> io::Result<Value>,
@@ -166,16 +167,15 @@ impl<V> Contents<V> {
         Ok(floor)
     }
 
-    /// How far each writer was seen that is not closed in this floor, but not past its first lost
-    /// change. Empty where a stretch is unnamed.
+    /// Returns the version vector of the writers that `floor` has not closed, each capped before
+    /// its first lost change. Empty if there is unidentified damage.
     pub(super) fn seen(&self, floor: &Floor) -> Vec<(Writer, u64)> {
         let mut seen = self.seen_before_damage();
         seen.retain(|(writer, _)| !floor.has_closed(writer));
         seen
     }
 
-    /// What is left of latest changes that were forgotten, of the writers that are not closed in this
-    /// floor.
+    /// Returns the signed heads of the writers that `floor` has not closed.
     pub(super) fn tallies(&self, floor: &Floor) -> impl Iterator<Item = (&Writer, &V)> {
         self.tallies.iter().filter(|(writer, _)| !floor.has_closed(writer))
     }
@@ -204,18 +204,18 @@ impl<V> Contents<V> {
     }
 }
 
-/// Takes the records of a file in order, and tells commits that count from what a power cut left.
+/// Consumes a file's records in order, and separates valid commits from a torn tail.
 #[derive(Debug)]
 pub(super) struct Replay<V> {
     pub(super) contents: Contents<V>,
-    /// Up to where the file counts; what lies behind is a torn commit.
+    /// The end offset of the valid commits. Anything after it is a torn commit.
     pub(super) end: u64,
-    /// The number of the last commit that counts.
+    /// The number of the last valid commit.
     pub(super) commit: u64,
     /// The commit whose records are being read. An incomplete commit stays here until a later
     /// commit shows that it had been acknowledged.
     open: Option<Open<V>>,
-    /// Unreadable bytes lie between the last whole commit and the next record.
+    /// Whether there are unreadable bytes between the last complete commit and the next record.
     gap: bool,
 }
 
@@ -230,12 +230,12 @@ struct Open<V> {
 }
 
 impl<V> Replay<V> {
-    /// Begins behind the file's header.
+    /// Starts a replay at offset `start`, after the file header.
     pub(super) fn new(start: u64) -> Self {
         Self { contents: Contents::default(), end: start, commit: 0, open: None, gap: false }
     }
 
-    /// The next record, from `at` to `end`.
+    /// Handles the next record, which spans the offsets `at` to `end`.
     pub(super) fn record(&mut self, at: u64, end: u64, head: Head, value: Option<V>) {
         let place = head.place;
         if self.open.as_ref().is_some_and(|open| open.commit != place.commit) {
@@ -244,8 +244,7 @@ impl<V> Replay<V> {
         let open = self.open.get_or_insert_with(|| {
             let whole = place.index == 0;
             if whole {
-                // Bytes before the beginning of a commit belonged to commits that had been
-                // acknowledged.
+                // Bytes before the start of a commit belonged to acknowledged commits.
                 self.contents.unnamed += usize::from(self.gap);
                 self.end = at;
             }
@@ -262,7 +261,7 @@ impl<V> Replay<V> {
         }
     }
 
-    /// A stretch in which no record begins.
+    /// Handles a region that contains no valid record.
     pub(super) fn gap(&mut self) {
         match &mut self.open {
             Some(open) => {
@@ -273,7 +272,7 @@ impl<V> Replay<V> {
         }
     }
 
-    /// The open commit counts, as far as it can be read.
+    /// Applies the readable records of the open commit.
     fn settle(&mut self) {
         let Some(open) = self.open.take() else { return };
         for (subject, value) in open.records {

@@ -1,4 +1,4 @@
-//! Reads the records of a journal file in order, past damage.
+//! Reads the records of a journal file in order, skipping over damage.
 
 use std::fs::File;
 use std::io;
@@ -8,24 +8,25 @@ use super::header::HEADER_LEN;
 use super::record::{HEAD_AND_KEY_MAX, Head};
 use super::replay::Replay;
 
-/// How much is read at once: large enough that the disk streams, small against the agent's memory.
+/// Size of the read buffer, in bytes: large enough for sequential throughput, yet small relative to
+/// the agent's memory.
 const WINDOW_BYTES: usize = 256 * 1024;
 
-/// Where a value lies in the file.
+/// The offset and length of a value in the file.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Located {
     pub(super) at: u64,
     pub(super) len: usize,
 }
 
-/// What a scan came across.
+/// The result of a scan.
 #[derive(Debug)]
 pub(super) struct Scanned<V> {
     pub(super) replay: Replay<V>,
     pub(super) records: u64,
 }
 
-/// Reads the first `len` bytes of the file and replays them, holding values as `keep` says.
+/// Replays the first `len` bytes of the file. `keep` converts each intact value for storage.
 pub(super) fn scan<V>(
     file: &File,
     len: u64,
@@ -46,8 +47,8 @@ pub(super) fn scan<V>(
         let bytes = window.bytes(value_at, head.value_len)?;
         let value = head.matches(bytes).then(|| keep(bytes, located));
         let end = len.min(value_at + head.value_len as u64);
-        // The head's own checksum holds, so its length is right, and the next record lies behind
-        // the value whether that is whole or not.
+        // The header checksum is valid, so the length is correct and the next record follows the
+        // value, even a damaged one.
         scanned.records += 1;
         scanned.replay.record(at, end, head, value);
         at = end;
@@ -55,7 +56,7 @@ pub(super) fn scan<V>(
     Ok(scanned)
 }
 
-/// Where the next head begins at or after `at`, or the end.
+/// Returns the offset of the next record header at or after `at`, or the end of the file.
 fn next_head(window: &mut Window<'_>, mut at: u64) -> io::Result<u64> {
     while at < window.len {
         if Head::parse(window.bytes(at, HEAD_AND_KEY_MAX)?, at).is_some() {
@@ -66,7 +67,7 @@ fn next_head(window: &mut Window<'_>, mut at: u64) -> io::Result<u64> {
     Ok(at)
 }
 
-/// A part of the file in memory.
+/// A buffered window of the file.
 struct Window<'a> {
     file: &'a File,
     len: u64,
@@ -75,7 +76,7 @@ struct Window<'a> {
 }
 
 impl Window<'_> {
-    /// `wanted` bytes from `at` on, or fewer where the file ends.
+    /// Returns `wanted` bytes from offset `at`, or fewer at the end of the file.
     fn bytes(&mut self, at: u64, wanted: usize) -> io::Result<&[u8]> {
         let left = usize::try_from(self.len.saturating_sub(at)).unwrap_or(usize::MAX);
         let wanted = wanted.min(left);

@@ -1,5 +1,5 @@
-//! Tests of every disk, and of the store over it. The disk in memory and the journal pass the same
-//! tests.
+//! Tests of the storage backends and of the store on top of them. The in-memory disk and the
+//! journal share the same tests.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -178,8 +178,7 @@ fn damage_before_the_last_commit_is_named_and_no_vector_covers_it() {
     assert_eq!(image.changes, vec![change_bytes(1, 1), change_bytes(2, 1)]);
     assert_eq!(image.seen, vec![(writer(1), 1), (writer(2), 9)]);
     assert!(image.meta.is_empty());
-    // A change that is written again is no damage any more; a lost name stays damage until
-    // `Mended`.
+    // Rewriting a change repairs it, but lost metadata is reported until `Mended`.
     disk.commit(&[change(1, 2)]).unwrap();
     assert_eq!(disk.load().unwrap().damage.changes, vec![]);
     disk.tidy().unwrap();
@@ -190,8 +189,8 @@ fn damage_before_the_last_commit_is_named_and_no_vector_covers_it() {
     assert!(dir.path().join("journal.damaged").exists());
 }
 
-/// The members count on it that each of them holds what they agreed on. A disk that lost a change
-/// must not say so any more.
+/// Members assume that each of them has everything below the GC watermark, so a disk that lost a
+/// change must drop the watermark.
 #[test]
 fn a_disk_that_lost_a_change_does_not_stand_on_what_was_agreed() {
     let dir = tempfile::tempdir().unwrap();
@@ -216,7 +215,7 @@ fn damage_that_cannot_be_named_leaves_no_vector_at_all() {
     disk.commit(&[change(1, seq)]).unwrap();
     disk.commit(&[change(1, 3)]).unwrap();
     drop(disk);
-    // The head of the second commit.
+    // Corrupt the record header of the second commit.
     fs::File::options().write(true).open(&path).unwrap().write_all_at(&[0xff; 8], from).unwrap();
     let image = journal(dir.path()).load().unwrap();
     assert_eq!(image.changes, vec![change_bytes(1, 1), change_bytes(1, 3)]);
@@ -279,7 +278,7 @@ fn the_golden_journal_loads_and_is_what_we_still_write() {
     assert_eq!(journal(dir.path()).load().unwrap(), expected);
 }
 
-/// A cut that closes the writer 9.
+/// Returns a GC round that closes writer 9.
 fn cut(after: u64) -> Agreed {
     let closing = Closing { writer: writer(9), seen: 2, beyond: vec![4] };
     let vector = Vector::from(vec![(writer(1), 1)]);
@@ -287,7 +286,7 @@ fn cut(after: u64) -> Agreed {
     Agreed { cut, consents: Vec::new() }
 }
 
-/// What is left of the change 5 of the writer 1.
+/// Returns the signed head of change 5 of writer 1.
 fn tally() -> Tally {
     #[derive(serde::Serialize)]
     struct Parts {
@@ -334,8 +333,8 @@ fn overwriting_for_ever_does_not_fill_the_disk() {
     assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
 }
 
-/// The journal once knew only at its start how much of it counted. So 100 MB that were loaded, and
-/// forgotten since, stayed in the file until it had grown to twice that.
+/// The live size must be updated on every commit. Otherwise changes loaded at startup and discarded
+/// later stay until the file has doubled.
 #[test]
 fn what_was_forgotten_since_the_start_gives_its_room_back() {
     let dir = tempfile::tempdir().unwrap();
@@ -356,7 +355,7 @@ fn what_was_forgotten_since_the_start_gives_its_room_back() {
         disk.commit(&[Write::Replica(StoreOp::Forget(dot))]).unwrap();
         disk.tidy().unwrap();
     }
-    // It was rewritten once, when half of it had been forgotten.
+    // The file was compacted once, when half of it had been discarded.
     assert!(fs::metadata(&path).unwrap().len() < 14 * 1024 * 1024);
     disk.compact().unwrap();
     assert!(fs::metadata(&path).unwrap().len() < 5 * 1024 * 1024);
@@ -374,7 +373,8 @@ async fn all_who_wait_while_a_commit_runs_share_the_next_in_their_order() {
     let mut first = Box::pin(commit_of(&store, 1));
     assert!(futures_util::poll!(&mut first).is_pending());
     script.entered.recv().unwrap();
-    // The disk is in the first commit. The channel is in order, and each task runs when polled.
+    // The disk is blocked in the first commit. The channel is FIFO, and each future runs only when
+    // polled.
     let mut rest = VecDeque::new();
     for seq in 2..=50 {
         let mut commit = Box::pin(commit_of(&store, seq));
@@ -454,7 +454,7 @@ fn commit_of(
     async move { store.commit(vec![change(1, seq)]).await }
 }
 
-/// A disk that tells the test when a commit begins, and does with the commit what the test says.
+/// A disk that notifies the test when a commit begins, and lets the test choose its outcome.
 #[derive(Clone)]
 struct Scripted {
     memory: MemoryDisk,
@@ -463,7 +463,7 @@ struct Scripted {
     go: Arc<Mutex<mpsc::Receiver<Verdict>>>,
 }
 
-/// The outcome of a commit. With an error comes whether the commit took effect all the same.
+/// The outcome of a commit. An error includes whether the commit took effect anyway.
 type Verdict = Result<(), (StoreError, bool)>;
 
 struct Script {
@@ -529,7 +529,7 @@ impl Disk for Scripted {
     }
 }
 
-// ---- Writes to test with.
+// ---- Fixtures.
 
 pub(super) fn writer(n: u8) -> Writer {
     Writer { node: NodeId([n; 32]), incarnation: u64::from(n) << 48 }
@@ -551,7 +551,7 @@ fn written(replica: &mut Replica, text: String) -> SignedChange {
     replica.write(&path, edit, actor, 1, now).unwrap().0.change.unwrap()
 }
 
-/// A change of any writer, which did not sign it: a disk does not look at that.
+/// Returns a change of writer `n` with an invalid signature, which a disk does not check.
 pub(super) fn change_bytes(n: u8, seq: u64) -> Arc<[u8]> {
     static SAMPLE: LazyLock<Change> =
         LazyLock::new(|| Change::clone(&written(&mut replica(), "x".to_owned())));
@@ -583,7 +583,7 @@ pub(super) fn home(dir: &Path) -> Home {
     Home::open(Arc::new(Folder::open(dir).unwrap())).unwrap()
 }
 
-/// The journal of a folder; a new one where there is none.
+/// Opens the journal in `dir`, creating it if needed.
 pub(super) fn journal(dir: &Path) -> Journal {
     let folder = Arc::new(Folder::open(dir).unwrap());
     if !dir.join("journal").exists() {
@@ -592,7 +592,7 @@ pub(super) fn journal(dir: &Path) -> Journal {
     Journal::open(folder).unwrap().0
 }
 
-/// Flips one bit within the only place in the file that holds these bytes.
+/// Flips one bit in the only occurrence of `needle` in the file.
 pub(super) fn flip(path: &Path, needle: &[u8]) {
     let mut bytes = fs::read(path).unwrap();
     let at = bytes.windows(needle.len()).position(|window| window == needle).unwrap();

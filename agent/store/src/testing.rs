@@ -3,16 +3,16 @@
 use crate::header::HEADER_LEN;
 use crate::record::{HEAD_LEN, Head};
 
-/// Where a record lies in a journal's file, and what it is about.
+/// The location and subject of a record in a journal file.
 #[derive(Debug)]
 pub struct Placed {
-    /// The offsets of the head, of the key and of the value, and the end of the value.
+    /// The offsets of the header, the key, the value, and the end of the value.
     pub at: [usize; 4],
     /// The subject of the record, in its `Debug` form.
     pub about: String,
 }
 
-/// The records of a sound journal.
+/// Lists the records of an undamaged journal.
 pub fn records(bytes: &[u8]) -> Vec<Placed> {
     let (mut at, mut records) = (HEADER_LEN, Vec::new());
     while at < bytes.len() {

@@ -1,4 +1,5 @@
-//! Tells whose a data folder is, from `node.about` or from the signed changes in the journal.
+//! Identifies the node that owns a data directory, from `node.about` or from the signed changes in
+//! the journal.
 
 use std::collections::BTreeMap;
 
@@ -11,17 +12,17 @@ use peerage_types::time::Now;
 use super::about::{About, Found};
 use super::{Image, Label};
 
-/// What a folder's changes say of one Data Center.
+/// The state of one cluster, reconstructed from the changes in a data directory.
 #[derive(Debug)]
 pub struct Trace {
-    /// The changes of the Data Center that are left.
+    /// The cluster's surviving changes.
     pub replica: Replica,
-    /// The members of the Data Center, as far as those changes name them.
+    /// The cluster's members, as far as those changes name them.
     pub roster: Roster,
 }
 
 impl Trace {
-    /// What an image's changes say, one for each Data Center that they were made for.
+    /// Reconstructs the state of each cluster that has changes in `image`.
     pub fn all(image: &Image, key: &Keypair, now: Now) -> Vec<Self> {
         let mut by_datacenter: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let changes = image.changes.iter().filter_map(|b| SignedChange::trust(b.clone()).ok());
@@ -39,7 +40,7 @@ impl Trace {
     }
 }
 
-/// The words for a folder's owner.
+/// Describes the owner of a data directory, for error messages.
 pub(super) fn words(image: Option<&Image>, owner: Option<NodeId>, about: &Found) -> Option<String> {
     let about = match about {
         Found::Whole(about) if owner.is_none_or(|owner| owner == about.node) => Some(about),

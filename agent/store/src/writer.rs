@@ -1,8 +1,8 @@
-//! The owner of the disk, and the handle to it.
+//! The task that owns the disk, and the handle through which it is used.
 //!
-//! Group commit: while one commit runs, the callers of further commits queue up; the next commit
-//! takes all of them, in order, with one sync. So the disk's latency bounds the delay, not the
-//! rate.
+//! It implements group commit: while one commit runs, further commits queue up, and the next one
+//! writes them all in order with a single sync. Disk latency therefore limits commit latency, but
+//! not throughput.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -20,33 +20,33 @@ use super::backup;
 use super::record::{self, VALUE_BYTES_MAX};
 use super::{Disk, Image, Label, Report, StoreError, Write};
 
-/// The meta name under which [`Store::try_out`] writes its trial values.
+/// The metadata name under which [`Store::try_out`] writes its probe values.
 const TRIED: &str = "tried";
 
-/// How many requests may wait; the next one waits for room.
+/// Capacity of the request queue. Further callers wait.
 const QUEUE_MAX: usize = 1024;
 
-/// How many bytes of values go into one commit before the rest waits for the next.
+/// Size at which a commit group is closed, in bytes. Remaining commits go into the next group.
 pub const GROUP_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// A handle to the store; clones are handles to the same. The [`DiskOwner`] behind it ends, and lets
-/// go of the data folder, after [`Store::close`] or when the last handle is dropped.
+/// A cloneable handle to the store. Its [`DiskOwner`] exits and unlocks the data directory after
+/// [`Store::close`], or when the last handle is dropped.
 #[derive(Debug, Clone)]
 pub struct Store {
     jobs: mpsc::Sender<Job>,
     health: watch::Receiver<Health>,
-    /// What the disk takes, as its owner last saw it.
+    /// The size on disk, as last reported by the owner.
     size_bytes: Arc<AtomicU64>,
-    /// The folder of the backups, held by whoever makes a backup file there.
+    /// The backup directory, locked while a backup file is created there.
     backups: Arc<Mutex<PathBuf>>,
 }
 
-/// Whether the disk takes what is written.
+/// The write health of the disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Health {
-    /// Why the last commit failed; `None` where it did not.
+    /// The error of the last commit; `None` if it succeeded.
     pub failing: Option<StoreError>,
-    /// How many commits failed since the start.
+    /// The number of failed commits since startup.
     pub failures: u64,
     /// The size in bytes of the largest group among the commits that failed in a row, at most
     /// [`VALUE_BYTES_MAX`]. The disk counts as healthy again after a commit of at least this size
@@ -70,10 +70,10 @@ enum Job {
 }
 
 impl Store {
-    /// Puts a disk on a thread of its own; backups go into the folder `backups`.
+    /// Starts a store that runs `disk` on its own thread. Backups go into the directory `backups`.
     ///
     /// # Errors
-    /// [`StoreError`] where the operating system gives no thread.
+    /// [`StoreError`] if the thread cannot be spawned.
     pub fn start(disk: impl Disk, backups: PathBuf) -> Result<Self, StoreError> {
         let path = backups.clone();
         let (store, owner) = Self::over(disk, backups);
@@ -84,8 +84,8 @@ impl Store {
         Ok(store)
     }
 
-    /// A store over a disk, and the disk's owner, which has to run for anything to happen; backups
-    /// go into the folder `backups`.
+    /// Creates a store and its disk owner, which the caller must run. Backups go into the directory
+    /// `backups`.
     pub fn over<D: Disk>(disk: D, backups: PathBuf) -> (Self, DiskOwner<D>) {
         let (jobs, queue) = mpsc::channel(QUEUE_MAX);
         let (told, health) = watch::channel(Health::default());
@@ -95,67 +95,66 @@ impl Store {
         (store, DiskOwner { disk, backups, queue, next: None, health: told, size_bytes })
     }
 
-    /// Whether the disk takes what is written, as a value to read or to wait on. It is closed when
-    /// the store is.
+    /// Returns a watch channel of the disk's write health. It closes with the store.
     pub fn health(&self) -> watch::Receiver<Health> {
         self.health.clone()
     }
 
-    /// Returns when the writes are on disk, with those of all others who waited meanwhile. They
-    /// take effect together and after those of every earlier call. If this future is dropped the
-    /// writes may still happen.
+    /// Durably commits the writes, in a group with other queued commits. They apply atomically, and
+    /// after those of every earlier call. If this future is dropped, the writes may still happen.
     ///
     /// # Errors
-    /// [`StoreError`], the same for all in one group. Whether the writes are there after the next
-    /// start is then unknown: all of the group are, or none.
+    /// [`StoreError`], shared by the whole group. After the next start, either all of the group's
+    /// writes are present or none.
     pub async fn commit(&self, writes: Vec<Write>) -> Result<(), StoreError> {
         if writes.is_empty() {
             return Ok(());
         }
-        // A write that no disk would take must not fail the other commits in its group.
+        // Reject an oversized write here, so that it does not fail the rest of its group.
         for write in &writes {
             record::size(write)?;
         }
         self.ask(|answer| Job::Commit(writes, answer)).await
     }
 
-    /// All that was committed and acknowledged. A caller goes on from this after a failed commit.
+    /// Returns all committed and acknowledged state. Callers recover from this after a failed
+    /// commit.
     ///
     /// # Errors
-    /// [`StoreError`] where the disk cannot be read.
+    /// [`StoreError`] if the disk cannot be read.
     pub async fn load(&self) -> Result<Image, StoreError> {
         self.ask(Job::Load).await
     }
 
-    /// Reads everything back and verifies every checksum. It writes nothing. It reads the
-    /// whole file, and commits wait while it runs.
+    /// Reads the whole file and verifies every checksum, without writing. Blocks commits while it
+    /// runs.
     ///
     /// # Errors
-    /// [`StoreError`] where the disk cannot be read.
+    /// [`StoreError`] if the disk cannot be read.
     pub async fn self_check(&self) -> Result<Report, StoreError> {
         self.ask(Job::Check).await
     }
 
-    /// Rewrites the journal without the records that no longer count. Commits wait while it runs.
+    /// Rewrites the journal without its superseded records. Blocks commits while it runs.
     ///
     /// # Errors
-    /// [`StoreError`]; what was committed stays as it was.
+    /// [`StoreError`]; committed data is unaffected.
     pub async fn compact(&self) -> Result<(), StoreError> {
         self.ask(Job::Compact).await
     }
 
-    /// Writes so many bytes to the disk, and removes them again. The result also shows in the
-    /// health.
+    /// Probes the disk by writing `bytes` bytes and deleting them again. The result also updates
+    /// the health.
     ///
     /// # Errors
-    /// [`StoreError`]: commits of that size would fail now.
+    /// [`StoreError`] if commits of that size would currently fail.
     pub async fn try_out(&self, bytes: usize) -> Result<(), StoreError> {
         let trial = |bytes| Write::Meta { name: TRIED, value: vec![0; bytes] };
         let over = || Write::MetaDelete { name: TRIED };
         if bytes <= VALUE_BYTES_MAX {
             return self.commit(vec![trial(bytes), over()]).await;
         }
-        // The journal grows by each trial value until it is rewritten.
+        // Each probe value grows the journal until it is compacted.
         let mut left = bytes;
         let mut taken = Ok(());
         while left > 0 && taken.is_ok() {
@@ -168,27 +167,29 @@ impl Store {
         taken.and(cleared).and(rewritten)
     }
 
-    /// How many bytes the disk takes, as of the last job done. Waits for nobody.
+    /// Returns the size on disk in bytes, as of the last completed job. Does not block.
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes.load(Ordering::Relaxed)
     }
 
-    /// Sets the replica aside: copies all that is held into a backup of that name, then forgets
-    /// the replica in one commit. A crash leaves the old state or the new one, and a whole backup
-    /// or none. Returns the backup's folder; where the name is taken it has a number behind it.
-    /// The newest [`super::BACKUPS_MAX`] backups stay.
+    /// Archives the replica: copies the disk's contents into a backup called `name`, then clears
+    /// the replica in one commit. A crash leaves the old or the new state, and a complete backup or
+    /// none.
+    ///
+    /// Returns the backup's directory, which gets a numeric suffix if the name is taken. Only the
+    /// newest [`super::BACKUPS_MAX`] backups are kept.
     ///
     /// # Errors
-    /// [`StoreError`]. The replica is then as it was, except that where the last commit failed it
-    /// may be gone after the next start; the whole backup is there then.
+    /// [`StoreError`]. The replica is then unchanged, unless the final commit failed: it may then
+    /// be gone after the next start, but the backup is complete.
     pub async fn archive(&self, name: &str) -> Result<PathBuf, StoreError> {
         let name = name.to_owned();
         self.ask(|answer| Job::Archive(name, answer)).await
     }
 
-    /// Makes a backup file, which [`super::Backup`] reads: the replica, and with the node's key all else that
-    /// the journal holds. `made` says when that was. The file has no name: it is gone once it is closed.
-    /// Commits wait while the journal is copied.
+    /// Creates a backup file for [`super::Backup`] to read. It contains the replica, and if `key`
+    /// is given also the key and all metadata. `made` is the creation time. The file is unlinked,
+    /// so it disappears when closed. Blocks commits while the journal is copied.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -206,15 +207,15 @@ impl Store {
         sifting.await.unwrap_or(Err(StoreError::Closed))
     }
 
-    /// Writes beside the journal whose it is: the node's name and its Data Center.
+    /// Records the node's name and cluster beside the journal.
     ///
     /// # Errors
-    /// [`StoreError`]; what was kept before may still be there.
+    /// [`StoreError`]; the previous label may remain.
     pub async fn label(&self, label: Label) -> Result<(), StoreError> {
         self.ask(|answer| Job::Label(label, answer)).await
     }
 
-    /// Makes the journal another node's, for a host that takes a new identity.
+    /// Transfers the journal to another node, for a host that takes a new identity.
     ///
     /// # Errors
     /// [`StoreError`]; the journal's owner after the next start is then unknown.
@@ -222,8 +223,8 @@ impl Store {
         self.ask(|answer| Job::Rebind(node, answer)).await
     }
 
-    /// Finishes what was asked for, and lets go of the data folder: once this returns another
-    /// agent can open it. Later calls on any handle fail with [`StoreError::Closed`].
+    /// Finishes the queued requests and unlocks the data directory, so that another agent can open
+    /// it on return. Later calls on any handle fail with [`StoreError::Closed`].
     pub async fn close(&self) {
         let (answer, closed) = oneshot::channel();
         if self.jobs.send(Job::Close(answer)).await.is_ok() {
@@ -239,24 +240,23 @@ impl Store {
     }
 }
 
-/// The only one who touches the disk: one job after the other, commits in groups.
+/// The sole user of the disk. Runs jobs sequentially and groups commits.
 #[derive(Debug)]
 pub struct DiskOwner<D> {
     disk: D,
     backups: PathBuf,
     queue: mpsc::Receiver<Job>,
-    /// A job that was taken out of the queue already and is done next.
+    /// A job already dequeued, to be run next.
     next: Option<Job>,
     health: watch::Sender<Health>,
     size_bytes: Arc<AtomicU64>,
 }
 
-/// Sends the result to the callers. A caller may have gone, so an answer that nobody takes is no
-/// error.
+/// A deferred reply to the callers of a job. Callers that have gone away are ignored.
 type Reply = Box<dyn FnOnce() + Send>;
 
 impl<D: Disk> DiskOwner<D> {
-    /// Serves on a thread of its own, which waits for the disk.
+    /// Runs the blocking job loop on a dedicated thread.
     fn run(self) {
         let mut owner = Some(self);
         while let Some(mut this) = owner.take() {
@@ -267,10 +267,11 @@ impl<D: Disk> DiskOwner<D> {
         }
     }
 
-    /// Serves as a task over a disk in memory, for agents in a simulation, which waits for no
-    /// thread. `pause` says how long the disk takes: once before the job is done, and again before
-    /// the callers get their answers. A crash in the first pause loses the job; a crash in the
-    /// second keeps writes that no caller was told of.
+    /// Runs the job loop as an async task over an in-memory disk, for simulations without threads.
+    ///
+    /// `pause` returns the simulated disk latency, applied once before the job and again before the
+    /// reply. A crash in the first pause loses the job; a crash in the second leaves unacknowledged
+    /// writes on disk.
     pub async fn serve(self, mut pause: impl FnMut() -> Duration + Send) {
         let mut owner = Some(self);
         while let Some(mut this) = owner.take() {
@@ -287,7 +288,8 @@ impl<D: Disk> DiskOwner<D> {
         }
     }
 
-    /// Does a job, and all commits that wait behind a commit. The owner is gone after the last.
+    /// Runs a job, grouping a commit with those queued behind it. Returns `None` for the owner
+    /// after a close.
     fn perform(mut self, job: Job) -> (Option<Self>, Reply) {
         let reply: Reply = match job {
             Job::Commit(writes, answer) => {
@@ -329,7 +331,7 @@ impl<D: Disk> DiskOwner<D> {
         (Some(self), reply)
     }
 
-    /// Gives back space, now that nobody waits for an answer.
+    /// Compacts the disk if needed, after the replies were sent.
     fn tidied(mut self) -> Self {
         if let Err(error) = self.disk.tidy() {
             tracing::error!(%error, "the journal could not be compacted");
@@ -371,7 +373,7 @@ impl Group {
                     health.wanted = health.wanted.max(self.bytes.min(VALUE_BYTES_MAX));
                     true
                 }
-                // A small commit finds room where a larger one did not.
+                // A small commit can succeed on a disk that is too full for a larger one.
                 Ok(()) if self.bytes < health.wanted => false,
                 Ok(()) => {
                     health.wanted = 0;

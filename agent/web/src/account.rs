@@ -1,4 +1,4 @@
-//! The page about whoever is signed in: its rights, and its sessions.
+//! The account page of the signed-in user: sessions, password, tokens and privileges.
 
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -20,18 +20,18 @@ pub(super) async fn show(view: View) -> Response {
     page(&view, None, false).await
 }
 
-/// What the forms send.
+/// The fields of the session and password forms.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Typed {
-    /// The session that is to end.
+    /// The ID of the session to end.
     session: Option<String>,
     current: String,
     password: String,
     revoke_tokens: bool,
 }
 
-/// Ends a session, or takes another password.
+/// Ends a session or changes the password.
 pub(super) async fn change(view: View, Form(typed): Form<Typed>) -> Response {
     let done = match typed.session {
         Some(id) => view.ask(EndSession { id, user: None }).await.map(drop),
@@ -60,7 +60,7 @@ async fn page(view: &View, error: Option<&ApiError>, revoke_tokens: bool) -> Res
         Ok(answers) => answers,
         Err(other) => return view.failed(error.unwrap_or(&other)),
     };
-    // Users of the host have no tokens: these belong to users of the Data Center.
+    // Only cluster users have tokens. Unix users of the host have none.
     let own = view.asking.who.as_ref().ok().and_then(|caller| caller.user());
     let own = own.map(|user| user.id.to_string());
     let mut tokens = view.listed(ListTokens {}).await;
@@ -109,7 +109,7 @@ async fn page(view: &View, error: Option<&ApiError>, revoke_tokens: bool) -> Res
     answering(error, page)
 }
 
-/// What the reader may do, and why.
+/// Renders the user's privileges and the reason for each.
 fn rights(view: &View, myself: &Myself) -> Markup {
     let words = &view.words().account;
     let first = myself.rights.first().map(|held| held.reason.as_str()).unwrap_or_default();

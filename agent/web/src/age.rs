@@ -1,4 +1,4 @@
-//! Ages and sizes as people read them. The script counts ages on while a page is open.
+//! Human-readable ages and sizes. The script keeps ages up to date while a page is open.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -6,26 +6,25 @@ use maud::{Markup, html};
 
 use super::view::View;
 
-/// In seconds: a minute, an hour, a day.
+/// Lengths of a minute, an hour and a day, in seconds.
 const MINUTE: u64 = 60;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 
 impl View {
-    /// How long ago something was, in the two largest units.
+    /// Renders an age in its two largest units.
     pub(super) fn age(&self, seconds: f64) -> Markup {
         let seconds = seconds.max(0.0) as u64;
         html! { span data-age=(seconds) { (in_units(seconds, self.words().shell.units)) } }
     }
 
-    /// In how many seconds a time will be; 0 where it was, and `None` where it is none.
+    /// Returns the seconds until a time: 0 if it has passed, `None` if it cannot be parsed.
     pub(super) fn seconds_until(&self, rfc3339: &str) -> Option<u64> {
         let at = humantime::parse_rfc3339(rfc3339).ok()?.duration_since(UNIX_EPOCH).ok()?;
         Some(at.saturating_sub(Duration::from_millis(self.agent.now_ms())).as_secs())
     }
 
-    /// How long ago a time was, or in how long it will be. The api tells times as RFC 3339, in UTC; whoever
-    /// points at it sees that, too.
+    /// Renders an RFC 3339 time relative to now, with the exact UTC time as a tooltip.
     pub(super) fn time(&self, rfc3339: &str) -> Markup {
         let words = &self.words().shell;
         let exact = rfc3339.get(..16).map(|minute| minute.replace('T', " ") + " UTC");
@@ -44,7 +43,7 @@ impl View {
     }
 }
 
-/// The same as the script writes.
+/// Formats a duration in its two largest units. Must match the script's format.
 pub(super) fn in_units(seconds: u64, units: &str) -> String {
     let unit = |at: usize| units.split(' ').nth(at).unwrap_or_default();
     let part = |count: u64, at: usize| format!("{count}\u{a0}{}", unit(at));
@@ -60,7 +59,7 @@ pub(super) fn in_units(seconds: u64, units: &str) -> String {
     }
 }
 
-/// A size in its largest unit, in powers of 1024.
+/// Formats a size in its largest binary unit.
 pub(super) fn size(bytes: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut size = bytes as f64;

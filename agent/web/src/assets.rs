@@ -1,5 +1,5 @@
-//! The stylesheet, the script and the icon of the pages. Their paths hold their hashes, so that browsers keep
-//! them for as long as they are the same.
+//! The static assets of the web UI: stylesheet, script and icon. Their paths contain a content
+//! hash, so browsers can cache them indefinitely.
 
 use std::sync::LazyLock;
 
@@ -9,7 +9,7 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use sha2::{Digest, Sha256};
 
-/// A file that the pages load.
+/// A static file of the web UI.
 pub(super) struct Asset {
     path: String,
     kind: &'static str,
@@ -25,7 +25,7 @@ pub(super) static SCRIPT: LazyLock<Asset> = LazyLock::new(|| {
     Asset::new("peerage.js", "text/javascript", include_str!("assets/peerage.js"))
 });
 
-/// The icon of the pages: three nodes, of which none is above the others.
+/// The favicon: three equal nodes.
 pub(super) static ICON: LazyLock<Asset> = LazyLock::new(|| {
     Asset::new("peerage.svg", "image/svg+xml", include_str!("assets/peerage.svg"))
 });
@@ -36,7 +36,7 @@ impl Asset {
         Self { path: format!("/assets/{hash}/{name}"), kind, text }
     }
 
-    /// Where browsers find it.
+    /// Returns the asset's URL path.
     pub(super) fn path(&self) -> &str {
         &self.path
     }

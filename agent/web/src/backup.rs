@@ -1,4 +1,4 @@
-//! The panel that saves a backup of the Data Center.
+//! The panel for downloading a backup of the cluster.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -9,10 +9,10 @@ use peerage_server::http::file;
 use super::page::coded;
 use super::view::View;
 
-/// Where the file is asked for.
+/// URL path of the download.
 pub(super) const PATH: &str = "/backup";
 
-/// The panel, with what the file is for.
+/// Renders the panel, with an explanation of the file.
 pub(super) fn panel(view: &View) -> Markup {
     let words = &view.words().settings;
     html! {
@@ -29,7 +29,7 @@ pub(super) fn panel(view: &View) -> Markup {
     }
 }
 
-/// The file, without the keys of this node.
+/// Sends the backup file, without this node's private keys.
 pub(super) async fn save(view: View) -> Response {
     match view.ask(MakeBackup::default()).await {
         Ok(sent) => file(sent),

@@ -1,5 +1,5 @@
-//! What happens to a document as a whole: its receipt with the way back, its removal, and going back to an
-//! earlier change.
+//! Actions on a whole document: the confirmation of a write with its undo button, removal, revert,
+//! and keeping a trial.
 
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -18,23 +18,23 @@ use super::settings::{crumbs, page_of};
 use super::value::text_of;
 use super::view::View;
 
-/// How long a change is tried from a page.
+/// Duration of a trial started from the web UI, in seconds.
 pub(super) const TRY_SECONDS: u64 = 60;
 
-/// For how long before the end of a trial its page looks again and again.
+/// How many seconds before the end of a trial its page starts polling.
 const LOOKED_AT_SECONDS: u64 = 90;
 
-/// What the URL says after a write.
+/// The query parameters after a write.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Written {
     /// The stamp of the write.
     saved: Option<String>,
-    /// Whether the write took an earlier one back.
+    /// Set if the write was an undo.
     undone: Option<String>,
 }
 
-/// The document as it is; `None` where there is none.
+/// Fetches a document. Returns `None` if it does not exist.
 pub(super) async fn current(view: &View, path: &str) -> Answer<Option<StampedDocument>> {
     match view
         .ask(GetDocument { path: path.to_owned(), full: true, ..GetDocument::default() })
@@ -46,10 +46,10 @@ pub(super) async fn current(view: &View, path: &str) -> Answer<Option<StampedDoc
     }
 }
 
-/// The way to the receipt of a write.
+/// Redirects to the document's page, with the confirmation of the write.
 pub(super) fn after(path: &str, written: &WriteOutcome) -> Response {
     let page = page_of(path);
-    // What changed nothing has no receipt: the latest change is an older one.
+    // A no-op write gets no confirmation, because its stamp is that of an older change.
     let way = match written.changed {
         true => format!("{page}?saved={}", url_encoded(&written.stamp, false)),
         false => page,
@@ -59,13 +59,14 @@ pub(super) fn after(path: &str, written: &WriteOutcome) -> Response {
 
 /// How to undo a change.
 enum Undo {
-    /// Make the document as it was after the change with this stamp.
+    /// Revert the document to its state after the change with this stamp.
     Revert(String),
-    /// The change made the document.
+    /// Remove the document, which the change created.
     Remove,
 }
 
-/// The change with this stamp, if the reader made it; and how to undo it, where that takes back nothing else.
+/// Returns the change with this stamp if the current user made it, and how to undo it if that would
+/// affect no other change.
 async fn own(view: &View, path: &str, stamp: &str) -> Option<(HistoryEntry, Option<Undo>)> {
     let history = view.ask(GetHistory { path: path.to_owned() }).await.ok()?;
     let mut changes = history.into_iter().map(Due::make);
@@ -81,7 +82,8 @@ async fn own(view: &View, path: &str, stamp: &str) -> Option<(HistoryEntry, Opti
     let before = changes.next();
     let undo = match before {
         Some(before) if !before.removed => Some(Undo::Revert(before.stamp)),
-        // There was no document, as far as the history tells; what came from elsewhere stays.
+        // According to the history, the change created the document. Remove it only if no field
+        // came from elsewhere.
         None if !change.new => None,
         _ => {
             let fields = current(view, path).await.ok()?.map(|document| document.fields);
@@ -92,7 +94,7 @@ async fn own(view: &View, path: &str, stamp: &str) -> Option<(HistoryEntry, Opti
     Some((change, undo))
 }
 
-/// What the reader's write did, and who has it.
+/// Renders the confirmation of the user's write, with its replication status.
 pub(super) async fn receipt(view: &View, path: &str, written: &Written) -> Option<Markup> {
     let stamp = written.saved.as_ref()?;
     let (change, undo) = own(view, path, stamp).await?;
@@ -113,7 +115,7 @@ pub(super) async fn receipt(view: &View, path: &str, written: &Written) -> Optio
                         button.btn.s-btn { (words.undo) }
                     }
                 } @else {
-                    // Somebody has written since: undoing would take that back, too.
+                    // There are later changes, which an undo would also revert.
                     a.btn.s-btn href={ "/history/" (url_encoded(path, true)) } { (words.history) }
                 }
             }
@@ -125,27 +127,27 @@ pub(super) async fn receipt(view: &View, path: &str, written: &Written) -> Optio
     })
 }
 
-/// What the forms send.
+/// The form of an undo or a revert.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Meant {
     stamp: String,
 }
 
-/// What the page showed when somebody decided to keep a trial.
+/// The form that keeps a trial, with the ETag that the page showed.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Seen {
     etag: String,
 }
 
-/// Takes back the latest change, if it is still the one that the reader saw.
+/// Undoes a change if it is still the latest.
 pub(super) async fn undo(
     view: View,
     Path(path): Path<String>,
     Form(Meant { stamp }): Form<Meant>,
 ) -> Response {
-    // Whatever is written after this look is not taken back.
+    // The ETag protects changes that are written after this read.
     let if_match = match current(&view, &path).await {
         Ok(document) => document.map(|document| document.etag),
         Err(error) => return view.failed(&error),
@@ -169,7 +171,7 @@ pub(super) async fn undo(
     }
 }
 
-/// Makes what is tried in a document stay.
+/// Confirms a document's trial, which makes it permanent.
 pub(super) async fn confirm(
     view: View,
     Path(path): Path<String>,
@@ -183,7 +185,7 @@ pub(super) async fn confirm(
     }
 }
 
-/// What is tried in a document: until when, and what holds after that.
+/// Renders a document's active trials: their deadlines, and the values that will be restored.
 pub(super) fn tried(view: &View, document: Option<&StampedDocument>) -> Markup {
     let words = &view.words().settings;
     let Some(document) = document.filter(|document| !document.tried.is_empty()) else {
@@ -192,7 +194,7 @@ pub(super) fn tried(view: &View, document: Option<&StampedDocument>) -> Markup {
     let left = |tried: &Tried| view.seconds_until(&tried.until);
     let ends_soon = document.tried.iter().filter_map(left).any(|left| left <= LOOKED_AT_SECONDS);
     html! {
-        // The page looks again, and so shows what holds when the time is over.
+        // The page polls, so that it shows the restored values when the trial expires.
         div.notice.warned data-again[ends_soon] {
             i.g.pending aria-hidden="true" {}
             div {
@@ -217,7 +219,7 @@ pub(super) fn tried(view: &View, document: Option<&StampedDocument>) -> Markup {
     }
 }
 
-/// Makes a document what it was after an earlier change.
+/// Reverts a document to its state after an earlier change.
 pub(super) async fn revert(
     view: View,
     Path(path): Path<String>,
@@ -244,7 +246,7 @@ async fn removed(view: &View, path: &str, if_match: Option<String>) -> Answer<Wr
     view.ask(RemoveDocument { path, if_match, ..RemoveDocument::default() }).await
 }
 
-/// Asks before a document is taken away, and takes it away.
+/// Shows a confirmation page on GET, and removes the document on POST.
 pub(super) async fn remove(view: View, Path(path): Path<String>) -> Response {
     if view.is_answer {
         return match removed(&view, &path, None).await {

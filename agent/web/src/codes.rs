@@ -1,4 +1,4 @@
-//! The page on which users take up the codes of an app, or give them up.
+//! The page on which users enable or disable TOTP.
 
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -11,10 +11,10 @@ use super::page::{Width, answering, field, panel, wrong};
 use super::qr::code_of;
 use super::view::View;
 
-/// Where the page is.
+/// URL path of the page.
 pub(super) const PATH: &str = "/account/codes";
 
-/// What the forms send.
+/// The fields of the TOTP forms.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Typed {
@@ -24,7 +24,7 @@ pub(super) struct Typed {
     current: String,
 }
 
-/// Shows a new key for the app.
+/// Shows a new key for the authenticator app.
 pub(super) async fn ask(view: View) -> Response {
     match view.ask(SetCodes { user: user(&view), ..SetCodes::default() }).await {
         Ok(new) => offer(&view, &new.key.unwrap_or_default(), &new.url.unwrap_or_default(), None),
@@ -32,7 +32,7 @@ pub(super) async fn ask(view: View) -> Response {
     }
 }
 
-/// Puts the key in force, or ends the codes where none is sent.
+/// Activates the submitted key, or disables TOTP if there is none.
 pub(super) async fn change(view: View, Form(typed): Form<Typed>) -> Response {
     let Typed { key, url, code, current } = typed;
     let off = key.is_none();
@@ -46,7 +46,7 @@ pub(super) async fn change(view: View, Form(typed): Form<Typed>) -> Response {
     match (view.ask(request).await, key) {
         (Ok(_), None) => Redirect::to("/account").into_response(),
         (Ok(set), Some(_)) => told(&view, &set),
-        // The app has this key already.
+        // Show the same key again, since the app already has it.
         (Err(error), Some(key)) => offer(&view, &key, &url, Some(&error)),
         (Err(error), None) => view.failed(&error),
     }
@@ -72,7 +72,7 @@ fn current(view: &View) -> Markup {
 
 fn offer(view: &View, key: &str, url: &str, error: Option<&ApiError>) -> Response {
     let words = &view.words().account;
-    // Whoever cannot use the camera types the key.
+    // Group the key for users who type it instead of scanning it.
     let groups: Vec<String> =
         key.as_bytes().chunks(4).map(|part| String::from_utf8_lossy(part).into_owned()).collect();
     let content = html! {
@@ -107,7 +107,7 @@ fn offer(view: &View, key: &str, url: &str, error: Option<&ApiError>) -> Respons
     answering(error, view.framed(words.codes, "rights", None, &content))
 }
 
-/// The recovery codes, which are shown this one time.
+/// Renders the recovery codes, which are shown only once.
 fn told(view: &View, set: &CodesOfUser) -> Response {
     let words = &view.words().account;
     let codes = html! {
@@ -123,7 +123,7 @@ fn told(view: &View, set: &CodesOfUser) -> Response {
     view.page(words.codes, Width::Wide, &content)
 }
 
-/// What the page about a user says of its codes.
+/// Renders the TOTP panel of the account page.
 pub(super) fn standing(view: &View, myself: &Myself) -> Markup {
     let words = &view.words().account;
     html! {

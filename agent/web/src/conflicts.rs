@@ -1,4 +1,4 @@
-//! The page of conflicts: two edits as equals, and the choice between them.
+//! The conflicts page: shows competing edits side by side and lets the user choose one.
 
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -15,18 +15,18 @@ use super::settings::page_of;
 use super::value::{cut, in_line, text_of};
 use super::view::View;
 
-/// How many conflicts are shown at once, and how many characters of a value.
+/// Maximum number of conflicts shown. `VALUE_CHARS_MAX` limits the characters of a value.
 const SHOWN_MAX: usize = 50;
 const VALUE_CHARS_MAX: usize = 2000;
 
-/// The choice of a value that is none of the two.
+/// The `take` value for entering a new value instead of choosing an edit.
 const OTHER: &str = "other";
 
 pub(super) async fn show(view: View) -> Response {
     page(&view, None, &Choice::default()).await
 }
 
-/// What the form of one conflict sends.
+/// The form that resolves one conflict.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Choice {
@@ -48,7 +48,7 @@ pub(super) async fn settle(view: View, Form(choice): Form<Choice>) -> Response {
     }
 }
 
-/// What a choice asks for. A typed value counts only where none of the edits is chosen.
+/// Converts the form to a request. A typed value is valid only if no edit is selected.
 fn wanted(choice: &Choice) -> Answer<SettleConflict> {
     let Choice { path, field, take, value } = choice.clone();
     let request = SettleConflict { path, field, ..SettleConflict::default() };
@@ -122,7 +122,7 @@ fn contest(view: &View, conflict: &Conflict, choice: &Choice) -> Markup {
     }
 }
 
-/// One edit. That which shows comes without the change that it was part of.
+/// Renders one side of a conflict. `change` is `None` for the current value.
 fn side(view: &View, edit: &Edit, change: Option<&WrittenChange>, of: &str) -> Markup {
     let words = &view.words().settings;
     let shows = change.is_none();

@@ -1,16 +1,16 @@
-//! The crest of a node: a shield whose colour and division come from its id, so that nobody takes one host
-//! for another. It stands with the name, never instead of it.
+//! Node identicons: a shield whose colour and pattern derive from the node ID, so that hosts are
+//! easy to distinguish. It is shown next to the name, never instead of it.
 
 use maud::{Markup, PreEscaped, html};
 
-/// How many colours there are; the stylesheet has them as `h0` and so on.
+/// Number of colours. The stylesheet defines them as the classes `h0`, `h1` and so on.
 const HUES: u8 = 12;
 
-/// The divisions of the shield. Their drawings are in [`SPRITE`].
+/// The heraldic patterns of the shield, drawn in [`SPRITE`].
 const DIVISIONS: [&str; 8] =
     ["bend", "chevron", "chief", "cross", "fess", "pale", "pile", "quarter"];
 
-/// The drawings that pages refer to.
+/// The SVG symbols that pages refer to.
 pub(super) const SPRITE: PreEscaped<&str> = PreEscaped(concat!(
     r#"<path id="sh" d="M2 1h12v8.2c0 3.6-2.4 6.2-6 7.8-3.6-1.6-6-4.2-6-7.8z" fill="currentColor" stroke="currentColor" stroke-width="1.6"/>"#,
     r##"<symbol id="c-bend" viewBox="1 0 14 18"><use href="#sh"/><path d="M2 1l10.2 12.9C11.1 15.2 9.7 16.2 8 17c-3.6-1.6-6-4.2-6-7.8z" fill="var(--crest-2)"/></symbol>"##,
@@ -27,12 +27,12 @@ pub(super) const SPRITE: PreEscaped<&str> = PreEscaped(concat!(
     r#"<symbol id="mark" viewBox="0 0 16 16"><circle cx="8" cy="8" r="6.1" fill="none" stroke="currentColor" stroke-width="3.5" stroke-linecap="round" stroke-dasharray="0 6.388"/></symbol>"#,
 ));
 
-/// A drawing of the [`SPRITE`].
+/// Renders a symbol from the [`SPRITE`].
 pub(super) fn drawing(id: &str, class: &str) -> Markup {
     html! { svg class=(class) aria-hidden="true" { use href={ "#" (id) } {} } }
 }
 
-/// The crest of the node with this id, in hexadecimal digits.
+/// Renders the identicon for a hexadecimal node ID.
 pub(super) fn crest(id: &str, is_large: bool) -> Markup {
     let byte = |at: usize| id.get(at..at + 2).and_then(|two| u8::from_str_radix(two, 16).ok());
     let (hue, division) = (byte(0).unwrap_or(0) % HUES, byte(2).unwrap_or(0));
@@ -41,18 +41,18 @@ pub(super) fn crest(id: &str, is_large: bool) -> Markup {
     drawing(&format!("c-{division}"), &format!("crest {size}h{hue}"))
 }
 
-/// The class of the colour of a node, for what wears it.
+/// Returns the CSS class of a node's colour.
 pub(super) fn hue(id: &str) -> String {
     let byte = id.get(..2).and_then(|two| u8::from_str_radix(two, 16).ok()).unwrap_or(0);
     format!("h{}", byte % HUES)
 }
 
-/// A node by its crest and its name, which leads to its page.
+/// Renders a node's identicon and name as a link to its page.
 pub(super) fn linked(id: &str, name: &str) -> Markup {
     html! { a.named href={ "/nodes/" (id) } { (crest(id, false)) (name) } }
 }
 
-/// A node by its crest and its name.
+/// Renders a node's identicon and name.
 pub(super) fn named(id: &str, name: &str) -> Markup {
     html! { span.named { (crest(id, false)) (name) } }
 }

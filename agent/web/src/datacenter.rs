@@ -1,4 +1,4 @@
-//! The frame of the pages of a Data Center: the tree at the side, the tabs, and what was done last.
+//! The layout of the cluster pages: the tree in the sidebar, the tabs, and the recent activity.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -17,13 +17,13 @@ use super::crest::drawing;
 use super::page::coded;
 use super::view::View;
 
-/// Where Join Information is made and listed.
+/// URL path of the page that creates and lists Join Information.
 pub(super) const JOIN_INFORMATION: &str = "/join-information";
 
-/// How many of the latest acts are shown.
+/// Maximum number of events in the activity panel.
 const ACTS_MAX: usize = 6;
 
-/// The kinds of events that somebody caused, in the words of the events.
+/// The event kinds that result from a user's action.
 const ACTS: [&str; 14] = [
     "settings",
     "access",
@@ -41,7 +41,7 @@ const ACTS: [&str; 14] = [
     "maintenance",
 ];
 
-/// The pages of a Data Center that stand side by side.
+/// The top-level tabs of the cluster pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tab {
     Summary,
@@ -97,7 +97,7 @@ impl Tab {
         }
     }
 
-    /// What the page shows.
+    /// Returns the privilege that the tab requires.
     fn verb(self) -> Verb {
         match self {
             Self::Summary | Self::Nodes => ListMembers::VERB,
@@ -125,13 +125,13 @@ impl Tab {
 }
 
 impl View {
-    /// The pages that show the reader something.
+    /// Returns the tabs that the user may see.
     pub(super) fn tabs(&self) -> impl Iterator<Item = Tab> {
         let shows = |tab: &Tab| self.why_not(tab.verb().on(Resource::Anywhere)).is_none();
         Tab::ALL.into_iter().filter(shows)
     }
 
-    /// One of the pages that stand side by side, with these facts about the whole below its name.
+    /// Renders the page of a tab, with `facts` about the cluster below the heading.
     pub(super) async fn tab(&self, tab: Tab, facts: &Markup, content: &Markup) -> Response {
         let (datacenter, words) = (self.datacenter(), &self.words().shell);
         let conflicts = self.status().await.map_or(0, |status| status.settings.conflicts);
@@ -164,7 +164,7 @@ impl View {
         self.framed(tab.name(self), tab.topic(), None, &content)
     }
 
-    /// A page with the tree beside it; `current` is the id of the member that it is about.
+    /// Renders a page with the sidebar tree. `current` is the ID of the member to highlight.
     pub(super) fn framed(
         &self,
         title: &str,
@@ -182,7 +182,7 @@ impl View {
         self.document(&title, "", &body)
     }
 
-    /// What people did last, and who holds it.
+    /// Renders the latest user actions, and how many nodes are in sync.
     fn activity(&self) -> Markup {
         let words = &self.words().shell;
         let caller = self.asking.who.as_ref().ok();
@@ -225,7 +225,7 @@ impl View {
     }
 }
 
-/// The time of the day of a time as RFC 3339, to the second.
+/// Extracts `HH:MM:SS` from an RFC 3339 time.
 pub(super) fn clock(rfc3339: &str) -> &str {
     rfc3339.get(11..19).unwrap_or(rfc3339)
 }

@@ -1,4 +1,4 @@
-//! What one node did, and the way to take back what it wrote to the settings.
+//! The audit log page of one node, with a form that reverts its changes to the settings.
 
 use axum::extract::{Form, Path, Query};
 use axum::response::Response;
@@ -15,20 +15,20 @@ use super::settings::page_of;
 use super::value::in_line;
 use super::view::View;
 
-/// How many deeds are listed, the newest first, and how many documents that are taken back.
+/// Maximum number of log entries (newest first) and of reverted documents shown.
 const SHOWN_MAX: usize = 500;
 
-/// How many characters of what a change set are shown.
+/// Maximum number of characters shown of a change's values.
 const VALUE_CHARS_MAX: usize = 120;
 
-/// From when on, in hours.
+/// The selectable time ranges, in hours.
 const CHOICES: [u64; 3] = [2, 24, 7 * 24];
 
-/// What the URL or the form says.
+/// The parameters from the query or the form.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Wanted {
-    /// From when on; a day where it says nothing.
+    /// The start of the time range. Defaults to one day ago.
     since: String,
 }
 
@@ -54,7 +54,7 @@ pub(super) async fn show(
     }
 }
 
-/// Takes back what the node wrote, and shows what was done.
+/// Reverts the node's changes and shows the result.
 pub(super) async fn take_back(
     view: View,
     Path(node): Path<String>,
@@ -104,7 +104,7 @@ async fn page(view: &View, node: &str, since: Since, error: Option<&ApiError>) -
     };
     let deeds = list.into_iter().map(Due::make).filter(|deed| sight.shows(deed));
     let deeds: Vec<Deed> = deeds.take(SHOWN_MAX).collect();
-    // The form sends the time itself, so that it takes back what is shown here.
+    // The form submits an absolute time, so that it reverts exactly what is shown.
     let since = Since::At(since.ms(view.agent.now_ms()));
     let would = view.ask(taking_back(&member.id, since, true)).await;
     let words = &view.words().deeds;
@@ -151,7 +151,7 @@ fn nothing(taken: &TakenBack) -> bool {
     documents.is_empty() && lost.is_empty() && invites.is_empty() && members.is_empty()
 }
 
-/// The spans that can be chosen.
+/// Renders the links that select a time range.
 fn choices(view: &View, node: &str) -> Markup {
     let words = &view.words().deeds;
     html! {
@@ -191,7 +191,7 @@ fn line(view: &View, deed: &Deed) -> Markup {
     }
 }
 
-/// What is taken back, document by document, and what is not.
+/// Renders what is reverted in each document, and what cannot be.
 fn told(view: &View, taken: &TakenBack) -> Markup {
     let words = &view.words().deeds;
     let TakenBack { documents, lost, invites, members, .. } = taken;

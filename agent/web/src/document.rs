@@ -1,7 +1,8 @@
-//! The page of one document: its fields in a form, what a change would do, and the receipt of the last.
+//! The page of one document: its fields as a form, a preview of changes, and the confirmation of
+//! the last write.
 //!
-//! Only fields that were changed in the form are written, so that an edit of another field by somebody
-//! else, made while the page was open, stays.
+//! Only fields that were changed in the form are written, so a concurrent edit of another field is
+//! preserved.
 
 use std::collections::BTreeMap;
 
@@ -25,14 +26,14 @@ use super::settings::{crumbs, page_of};
 use super::value::{HIDDEN, cut};
 use super::view::View;
 
-/// How many rows for further fields a form has.
+/// Number of blank rows for new fields.
 const FURTHER_ROWS: usize = 8;
 
-/// From this length on a value has room for several lines, in characters.
+/// Length in characters above which a value gets a textarea.
 const LONG_CHARS: usize = 60;
 
-/// How many fields and how many bytes of values a form has at most; larger documents are written by
-/// programs. A browser sends each value twice, with up to three bytes for one.
+/// Limits on the fields and value bytes of a form. Larger documents are written by programs. A
+/// browser sends each value twice, and percent-encoding can triple its size.
 const ROWS_MAX: usize = 500;
 const VALUES_BYTES_MAX: usize = 256 * 1024;
 
@@ -56,7 +57,7 @@ pub(super) async fn show(
 #[derive(Debug, Default, Clone)]
 pub(super) struct Row {
     pub(super) field: String,
-    /// The text that stood there when the page was made; `None` for a further field.
+    /// The value when the page was rendered. `None` for a new field.
     was: Option<String>,
     pub(super) value: String,
 }
@@ -74,13 +75,13 @@ impl Row {
         self.was.as_deref().unwrap_or_default()
     }
 
-    /// Whether nobody has typed anything in it.
+    /// Returns whether this is an untouched blank row.
     fn is_blank(&self) -> bool {
         self.was.is_none() && self.field.is_empty() && self.value.is_empty()
     }
 }
 
-/// The rows that a form sends, and its other fields.
+/// Parses a submitted form into its rows and its other fields.
 pub(super) fn sent(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<String, String>) {
     let (mut rows, mut others) = (Vec::<Row>::new(), BTreeMap::new());
     for (name, text) in fields {
@@ -96,7 +97,7 @@ pub(super) fn sent(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<String,
     (rows, others)
 }
 
-/// The rows with one for each field that the document may have, in the order in which they are offered.
+/// Returns a row for each field of the schema, in form order, followed by the remaining rows.
 pub(super) fn offered(rows: &[Row], offer: &Offer) -> Vec<Row> {
     let of = |name: &str| rows.iter().find(|row| row.field == name).cloned();
     let named: Vec<Row> = offer.names().map(|name| of(name).unwrap_or(Row::of(name, ""))).collect();
@@ -104,7 +105,7 @@ pub(super) fn offered(rows: &[Row], offer: &Offer) -> Vec<Row> {
     named.iter().chain(others).cloned().collect()
 }
 
-/// What the changed rows set and take away.
+/// Returns the fields that the changed rows set and unset.
 pub(super) fn wanted(path: &str, rows: &[Row]) -> Answer<(Fields, Vec<String>)> {
     let refused = |message| Err(ApiError::new(ErrorCode::BadRequest, message));
     let (mut set, mut unset) = (Fields::new(), Vec::new());
@@ -130,7 +131,7 @@ pub(super) fn wanted(path: &str, rows: &[Row]) -> Answer<(Fields, Vec<String>)> 
     Ok((set, unset))
 }
 
-/// Takes what the form sends: first it shows what would change, then it writes.
+/// Handles the form: shows a preview first, and writes once it is confirmed.
 pub(super) async fn save(
     view: View,
     Path(path): Path<String>,
@@ -167,7 +168,7 @@ pub(super) async fn save(
         SetFields { path: path.clone(), set, unset, if_match, try_for, ..SetFields::default() };
     match view.ask(request).await {
         Ok(written) => after(&path, &written),
-        // Somebody was faster by a moment.
+        // Another write came first.
         Err(error) if error.code == ErrorCode::Changed => {
             let document = current(&view, &path).await.ok().flatten();
             preview(&view, &path, document.as_ref(), &rows, None).await
@@ -245,13 +246,13 @@ async fn page(
     answering(error, view.framed(path, "settings", None, &content))
 }
 
-/// Whether a document is too large for a form.
+/// Returns whether a document is too large for a form.
 fn is_large(rows: &[Row]) -> bool {
     let known = || rows.iter().filter_map(|row| row.was.as_ref());
     known().count() > ROWS_MAX || known().map(String::len).sum::<usize>() > VALUES_BYTES_MAX
 }
 
-/// The fields, for whoever may not change them.
+/// Renders the fields read-only, with the reason.
 fn reading(view: &View, rows: &[Row], why: &Markup) -> Markup {
     let words = &view.words().settings;
     panel(
@@ -321,7 +322,8 @@ fn form(
     }
 }
 
-/// The row of a field that the document has. While somebody types in it, it stays as it is.
+/// Renders the input for an existing or schema-defined field. Live updates leave it alone while the
+/// user types.
 pub(super) fn known(
     view: &View,
     row: &Row,
@@ -346,13 +348,13 @@ pub(super) fn known(
             input type="hidden" name="field" value=(row.field);
             input type="hidden" name="was" value=(was);
             @if let Some(secret) = secret {
-                // A browser leaves the first line break out.
+                // Browsers drop the first newline in a textarea.
                 textarea.hidden-text id=(id) name="value" rows="2" placeholder=(secret) spellcheck="false"
                     autocomplete="off" { "\n" (row.value) }
             } @else if let Some(choices) = choices {
                 (choices)
             } @else if has_lines || row.value.contains('\n') || row.value.chars().count() > LONG_CHARS {
-                // A browser leaves the first line break out.
+                // Browsers drop the first newline in a textarea.
                 textarea id=(id) name="value" rows="4" spellcheck="false" { "\n" (row.value) }
             } @else {
                 input.mono id=(id) name="value" value=(row.value) placeholder=[example]
@@ -364,18 +366,19 @@ pub(super) fn known(
     }
 }
 
-/// The text of a field as the document has it; empty where it has none.
+/// Returns the stored value of a row's field as text, or an empty string if it is unset.
 fn now(path: &str, document: Option<&StampedDocument>, row: &Row) -> String {
     let value = document.and_then(|document| document.fields.get(&row.field));
     value.map(|value| text_of_field(path, &row.field, value)).unwrap_or_default()
 }
 
-/// Whether a wrong document at this path can cut hosts off, so that a trial is offered first.
+/// Returns whether a mistake in this document can disconnect hosts, in which case a trial is the
+/// default.
 fn cuts_off(path: &str) -> bool {
     Section::of(path).is_some_and(|section| section.name.starts_with("network"))
 }
 
-/// What a write would change, before it is made.
+/// Renders the preview of a write.
 async fn preview(
     view: &View,
     path: &str,
@@ -409,7 +412,8 @@ async fn preview(
                             }
                         }
                     }
-                    // All rows go on, so that one can come back to them. What is shown here has been seen.
+                    // Carry over all rows, so that the user can go back. `was` becomes the value
+                    // that this preview showed.
                     @for row in rows {
                         @let now = now(row);
                         @let value = if row.is_changed() { &row.value } else { &now };

@@ -1,4 +1,4 @@
-//! The page that tells whether a document has reached the programs of each node.
+//! The page that shows whether each node has applied a document.
 
 use axum::extract::Path;
 use axum::response::Response;
@@ -17,7 +17,7 @@ pub(super) async fn show(view: View, Path(path): Path<String>) -> Response {
     page(view, path, None).await
 }
 
-/// Sends a test to a target, and tells on the same page what became of it.
+/// Sends a test message to a target and shows the result on the same page.
 pub(super) async fn test(view: View, Path(path): Path<String>) -> Response {
     let tested = view.ask(TestTarget { path: path.clone() }).await;
     page(view, path, Some(tested)).await
@@ -79,7 +79,7 @@ async fn page(view: View, path: String, tested: Option<Result<Tested, ApiError>>
     view.framed(&title, "settings", None, &content)
 }
 
-/// Whether a document is a target, and the reader may test it.
+/// Returns whether the document is a target that the user may test.
 async fn can_test(view: &View, path: &str) -> bool {
     let test = TestTarget { path: path.to_owned() };
     let document = view.ask(GetDocument { path: path.to_owned(), ..GetDocument::default() }).await;
@@ -87,7 +87,7 @@ async fn can_test(view: &View, path: &str) -> bool {
         && view.why_not(TestTarget::VERB.on(test.resource())).is_none()
 }
 
-/// Whether a node holds the latest state that any node holds.
+/// Renders whether a node has the newest version of the document.
 fn held(view: &View, effect: &Effect, latest: Option<&String>) -> Markup {
     let words = &view.words().settings;
     html! {

@@ -1,4 +1,4 @@
-//! The page of events: what happened, as this node noticed it.
+//! The events page, which lists the events that this node observed.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +15,13 @@ use super::filter::Filter;
 use super::summary::happened;
 use super::view::View;
 
-/// By what events can be filtered.
+/// The keys that the filter supports.
 const KEYS: [&str; 2] = ["kind", "node"];
 
-/// How many events a page shows at first, and how many more each time.
+/// Number of events shown initially, and added by each request for older ones.
 const SHOWN: usize = 100;
 
-/// The groups of kinds that one chooses by a word.
+/// Event kinds in the group of problems. The other groups follow.
 const TROUBLE: [&str; 4] = ["suspect", "down", "sign-in-failed", "duplicate"];
 const NODES: [&str; 13] = [
     "joined",
@@ -40,15 +40,15 @@ const NODES: [&str; 13] = [
 ];
 const RIGHTS: [&str; 3] = ["access", "signed-in", "sign-in-failed"];
 
-/// What the URL says.
+/// The query parameters of the page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Wanted {
     /// The filter.
     q: String,
-    /// One of the groups of kinds.
+    /// The selected group of event kinds.
     of: String,
-    /// How many are shown.
+    /// Number of events to show.
     most: Option<usize>,
 }
 
@@ -88,7 +88,7 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
             @if events.is_empty() {
                 div.nil { h2 { (words.none) } p { (words.since) } }
             } @else {
-                // New ones wait while somebody reads here.
+                // New events are held back behind this button while the user is reading.
                 button.more-new type="button" hidden data-new=(words.new) {}
                 div lang="en" { (days(&events)) }
             }
@@ -136,7 +136,7 @@ fn kinds(view: &View, wanted: &Wanted) -> Markup {
     }
 }
 
-/// The events by days, the latest first.
+/// Renders events grouped by day, newest first.
 fn days(events: &[Event]) -> Markup {
     let mut days: BTreeMap<&str, Vec<&Event>> = BTreeMap::new();
     for event in events {

@@ -1,15 +1,15 @@
-//! The filter of a list, which stands in the URL: words, and `key:value` pairs. All must fit.
+//! The filter of a list, taken from the URL: words and `key:value` pairs, all of which must match.
 
 use std::cell::OnceCell;
 
-/// How many words of a filter count. More would only cost time.
+/// Maximum number of filter terms. The rest are ignored to bound the cost.
 const WORDS_MAX: usize = 8;
 
-/// What a reader has typed to see less of a list.
+/// A parsed list filter.
 pub(super) struct Filter<'f>(Vec<(Option<&'f str>, String)>);
 
 impl<'f> Filter<'f> {
-    /// Reads the filter. Only these keys have a meaning; anything else is a word.
+    /// Parses a filter. Only `keys` form pairs, and anything else is a plain word.
     pub(super) fn read(text: &'f str, keys: &[&str]) -> Self {
         let part = |word: &'f str| match word.split_once(':') {
             Some((key, value)) if keys.contains(&key) && !value.is_empty() => {
@@ -20,8 +20,8 @@ impl<'f> Filter<'f> {
         Self(text.split_whitespace().take(WORDS_MAX).map(part).collect())
     }
 
-    /// Whether a thing fits: `text` tells all its words, and `of` what it has for a key. A value fits that
-    /// begins so, a word that is anywhere; case does not count.
+    /// Returns whether an item matches. `text` returns its searchable text, and `of` its value for
+    /// a key. Values match by prefix and words by substring, ignoring case.
     pub(super) fn fits(&self, text: impl Fn() -> String, of: impl Fn(&str) -> String) -> bool {
         let all = OnceCell::new();
         self.0.iter().all(|(key, wanted)| match key {
@@ -30,7 +30,7 @@ impl<'f> Filter<'f> {
         })
     }
 
-    /// Whether everything fits.
+    /// Returns whether the filter has no terms, and so matches everything.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -1,4 +1,4 @@
-//! What Find has found: nodes, guests and documents.
+//! The search page, which finds nodes, guests and documents.
 
 use axum::extract::Query;
 use axum::response::Response;
@@ -16,7 +16,7 @@ use super::settings::{fits, page_of};
 use super::value::in_line;
 use super::view::View;
 
-/// How many documents are shown, and how many guests.
+/// Maximum number of documents, and of guests, in the results.
 const SHOWN_MAX: usize = 50;
 
 #[derive(Debug, Default, Deserialize)]
@@ -42,7 +42,7 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
     };
     guests.truncate(SHOWN_MAX);
     let mut documents = Vec::new();
-    // Who may look at no settings finds nodes only.
+    // A user who may not read settings gets no documents.
     let listed = view.ask(ListDocuments::default()).await;
     if let (false, Ok(list), Ok(sight)) = (filter.is_empty(), listed, view.sight()) {
         for document in list {
@@ -50,7 +50,7 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
             if documents.len() < SHOWN_MAX && sight.shows(&document) && fits(&filter, &document) {
                 documents.push(document);
             }
-            // Others get their turn, however much there is.
+            // Yield, so that a large search does not starve other tasks.
             yield_now().await;
         }
     }

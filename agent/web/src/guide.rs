@@ -1,4 +1,4 @@
-//! The guide as pages. Everybody may read it, since it says nothing of this node.
+//! The user guide in the web UI. It needs no sign-in, because it reveals nothing about this node.
 
 use axum::extract::Path;
 use axum::response::Response;
@@ -10,7 +10,7 @@ use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag};
 use super::page::{Width, coded};
 use super::view::View;
 
-/// All topics.
+/// Shows the table of contents.
 pub(super) async fn contents(view: View) -> Response {
     let title = view.words().shell.guide;
     let content = html! {
@@ -29,7 +29,7 @@ pub(super) async fn contents(view: View) -> Response {
     view.page(title, Width::Wide, &content)
 }
 
-/// One topic.
+/// Shows one topic.
 pub(super) async fn topic(view: View, Path(name): Path<String>) -> Response {
     let Some(topic) = Topic::named(&name) else {
         let message = format!("the guide has no topic {name:?}");
@@ -50,11 +50,11 @@ pub(super) async fn topic(view: View, Path(name): Path<String>) -> Response {
     view.page(topic.title(), Width::Wide, &content)
 }
 
-/// The text as HTML. It is our own, so it needs no cleaning; what is HTML in it is left out all the same.
+/// Renders Markdown as HTML. The text is trusted, but raw HTML in it is dropped anyway.
 fn rendered(text: &str) -> Markup {
     let events = Parser::new_ext(text, Options::ENABLE_TABLES).filter_map(|event| match event {
         Event::Html(_) | Event::InlineHtml(_) => None,
-        // How a block is fenced tells tests whether to run it, and readers nothing.
+        // Drop the fence's info string, which only marks blocks for the tests to run.
         Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(_))) => {
             Some(Event::Start(Tag::CodeBlock(CodeBlockKind::Indented)))
         }

@@ -1,4 +1,4 @@
-//! The history of a document: what each change wrote, and what going back to it would change.
+//! The history page of a document: what each change wrote, and a preview of reverting to it.
 
 use axum::extract::{Path, Query};
 use axum::response::Response;
@@ -15,14 +15,14 @@ use super::settings::{crumbs, page_of};
 use super::value::text_of;
 use super::view::View;
 
-/// How many changes are listed, the newest first.
+/// Maximum number of changes listed, newest first.
 const SHOWN_MAX: usize = 500;
 
-/// What the URL says.
+/// The query parameters of the page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Wanted {
-    /// The stamp of the change that is looked at; `None` for the latest.
+    /// The stamp of the selected change. `None` selects the latest.
     at: Option<String>,
 }
 
@@ -36,7 +36,7 @@ pub(super) async fn show(
         Err(error) => return view.failed(&error),
     };
     let words = &view.words().settings;
-    // Of all changes but the chosen one the values are let go at once, since they may be large.
+    // Values may be large, so keep them only for the selected change.
     let (mut entries, mut chosen) = (Vec::new(), None);
     for mut entry in made.take(SHOWN_MAX) {
         if wanted.at.as_ref().is_none_or(|at| *at == entry.stamp) && chosen.is_none() {
@@ -71,7 +71,7 @@ pub(super) async fn show(
     view.framed(&title, "settings", None, &content)
 }
 
-/// One change, with those that are newer than it.
+/// Renders one history entry. `newer` holds the entries that came after it.
 fn line(
     view: &View,
     path: &str,
@@ -125,7 +125,7 @@ fn wrote(view: &View, entry: &HistoryEntry) -> Markup {
     )
 }
 
-/// What would change if the document were made as it was right after a change.
+/// Renders a preview of reverting the document to its state after `entry`.
 async fn going_back(view: &View, path: &str, entry: &HistoryEntry) -> Markup {
     let words = &view.words().settings;
     let read = async |at: Option<String>| {
@@ -160,7 +160,7 @@ async fn going_back(view: &View, path: &str, entry: &HistoryEntry) -> Markup {
     }
 }
 
-/// The fields that differ: how they are, and how they become.
+/// Renders the fields that differ, with their current and their restored values.
 fn difference(now: &Fields, then: &Fields) -> Markup {
     let mut names: Vec<&String> = now.keys().chain(then.keys()).collect();
     names.sort();

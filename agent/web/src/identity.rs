@@ -1,4 +1,4 @@
-//! The page on which this host takes a new identity, so that it can join again after it was removed.
+//! The page that resets this node's identity, so that it can join again after it was removed.
 
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
@@ -9,10 +9,10 @@ use peerage_model::access::{Area, Resource, Verb};
 use super::page::{Width, answering, wrong};
 use super::view::View;
 
-/// Where the page is.
+/// URL path of the page.
 pub(super) const PATH: &str = "/new-identity";
 
-/// The form, with what it means.
+/// Shows the confirmation form.
 pub(super) async fn ask(view: View) -> Response {
     match view.agent.names().1 {
         // A member has to leave first.
@@ -54,7 +54,7 @@ fn asking(view: &View, error: Option<&ApiError>) -> Response {
     answering(error, view.page(words.take_identity, Width::Narrow, &content))
 }
 
-/// The last page of the old identity: the agent starts anew right after it.
+/// Renders the result. The agent restarts with the new identity right afterwards.
 fn taken(view: &View, reset: &IdentityReset) -> Response {
     let words = &view.words().start;
     let content = html! {

@@ -1,4 +1,4 @@
-//! The page of Join Information: it makes it, and lists and revokes what is open.
+//! The Join Information page, which creates, lists and revokes invitations.
 
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -14,14 +14,14 @@ use super::page::{answering, check, coded, field, panel, sentence, short, wrong}
 use super::qr::code_of;
 use super::view::View;
 
-/// How many of the members that joined last are shown.
+/// Number of recently joined members shown.
 const JOINED_MAX: usize = 5;
 
 pub(super) async fn show(view: View) -> Response {
     page(&view, &Wish::default(), None, None).await
 }
 
-/// What the form sends. An empty field is one that says nothing.
+/// The form for a new invitation. An empty field means the default.
 #[derive(Deserialize)]
 #[serde(default)]
 pub(super) struct Wish {
@@ -105,7 +105,7 @@ async fn page(
     answering(error, view.framed(words.title, "joining", None, &content))
 }
 
-/// Join Information that was just made. It is shown once.
+/// Renders newly created Join Information, which is shown only once.
 fn told(view: &View, made: &CreatedInvite) -> Markup {
     let words = &view.words().invitations;
     html! {
@@ -125,7 +125,8 @@ fn told(view: &View, made: &CreatedInvite) -> Markup {
         @for warning in &made.warnings {
             div.notice.warned { i.g.warn aria-hidden="true" {} div lang="en" { p { (coded(&sentence(warning))) } } }
         }
-        // This page is the answer to a form and is not asked for again. What changes is shown by the list.
+        // This page is the response to a form and does not update live, so link to the list that
+        // does.
         div.acts {
             a.btn href=(PATH) target="_blank" { (words.see_joined) }
             span.why { (words.new_tab) }
@@ -212,11 +213,11 @@ fn list(view: &View, invites: &[Invite]) -> Markup {
     }
 }
 
-/// The members that came last, for those who wait for a new host.
+/// Renders the most recently joined members, for a user who is waiting for a new host.
 fn joined(view: &View) -> Markup {
     let words = &view.words().invitations;
     let mut members: Vec<_> = view.current().collect();
-    // The times are of RFC 3339 in UTC, so their texts have the order of the times.
+    // RFC 3339 times in UTC sort as strings.
     members.sort_by(|a, b| b.joined.cmp(&a.joined));
     html! {
         section.panel {

@@ -1,5 +1,5 @@
-//! Joining a Data Center by clicking: what the Join Information says, how this node comes in, whether it
-//! would be let in, and then the steps.
+//! The Join Cluster page: shows the Join Information, this node's options, the pre-join checks, and
+//! then the progress.
 
 use std::time::Duration;
 
@@ -20,35 +20,35 @@ use super::pasted;
 use super::start::{self, Typed};
 use super::view::View;
 
-/// How long the page waits for the checks.
+/// Timeout for the pre-join checks.
 const CHECKED_WITHIN: Duration = Duration::from_secs(8);
 
-/// What the forms send: first the Join Information alone, then with what was chosen.
+/// The join form. The first submission has only the Join Information, later ones also the options.
 #[derive(Debug, Clone, Default)]
 struct Joining {
     token: String,
     name: Option<String>,
     password: Option<String>,
     replace: bool,
-    /// The addresses at which others are to reach this node.
+    /// The addresses that this node will advertise.
     addresses: OwnAddresses,
-    /// Whether the person has seen what the Join Information says, and wants to join.
+    /// Whether the user has reviewed the Join Information and pressed Join.
     joins: bool,
 }
 
-/// What the checks have told.
+/// The outcome of the pre-join checks.
 enum Checked {
-    /// Something is still missing in the form.
+    /// Not run, because the form is incomplete.
     NotYet,
-    /// No answer has come in time.
+    /// The checks timed out.
     Slow,
     Told(Answer<JoinChecks>),
 }
 
-/// Why this node has not joined.
+/// Why joining failed.
 struct Failure {
     error: ApiError,
-    /// Whether it has the chosen addresses all the same.
+    /// Whether the chosen addresses were applied nevertheless.
     has_addresses: bool,
 }
 
@@ -71,7 +71,7 @@ impl Joining {
         joining
     }
 
-    /// What has to be put right in the form first, in the reader's language.
+    /// Returns a localized validation error for the form, if there is one.
     fn mistake(&self, view: &View, says: &Inspection) -> Option<&'static str> {
         let words = &view.words().join;
         match &self.password {
@@ -107,14 +107,14 @@ pub(super) async fn join(view: View, Form(fields): Form<Vec<(String, String)>>) 
     page(&view, &joining, &says, links.as_ref(), &checks, mistake, failure.as_ref())
 }
 
-/// Takes the chosen addresses, and joins.
+/// Applies the chosen addresses, then joins.
 async fn enter(view: &View, joining: &Joining, links: Option<&Links>) -> Result<(), Failure> {
     let wish =
         links.and_then(|known| joining.addresses.wish(&known.links, known.tried_until.is_some()));
     let has_addresses = wish.is_some();
     if let Some(wish) = wish {
         let set = view.ask(wish).await;
-        // The hint of the api is for the command line; the field stands on this page.
+        // Drop the API's hint, which is for the CLI. The field is on this page.
         set.map_err(|error| Failure {
             error: ApiError { hint: None, ..error },
             has_addresses: false,
@@ -187,7 +187,7 @@ fn page(
     answering(error, view.page(&title, Width::Wide, &content))
 }
 
-/// That this node has not joined, and why. What to do stands beside the check that fails.
+/// Renders why joining failed. If a check fails, the hint appears next to that check instead.
 fn not_joined(view: &View, failure: &Failure, checks: &Checked) -> Markup {
     let words = &view.words().join;
     let is_told = match checks {
@@ -268,7 +268,7 @@ fn checklist(view: &View, joining: &Joining, checks: &Checked) -> Markup {
         Checked::Told(Err(error)) => return html! { div.body { (wrong(error)) } },
         Checked::Told(Ok(checks)) => checks,
     };
-    // The hints of the api name commands; here the fields and the pages do the same.
+    // The API's hints name CLI commands, so use hints that refer to the web UI.
     let to_do = |check: &JoinCheck| match &*check.check {
         "seed" => Some(words.seed_hint),
         "clock" => Some(words.clock_hint),
@@ -313,7 +313,8 @@ fn checklist(view: &View, joining: &Joining, checks: &Checked) -> Markup {
     }
 }
 
-/// The steps that this node has taken on its way, for the script: the answer to the form comes last.
+/// Returns the join progress so far. The script polls this, because the form's response arrives
+/// only at the end.
 pub(super) async fn steps(view: View) -> Response {
     let taken = view.ask(GetStatus {}).await.ok().and_then(|status| status.joining);
     let words = &view.words().join;

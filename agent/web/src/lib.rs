@@ -1,9 +1,8 @@
-//! The pages of this node, made here for whoever is signed in. They use the operations that the api
-//! has, with the same rights.
+//! The server-rendered web UI. It calls the same operations as the API, with the same privileges.
 //!
-//! A node that stands alone founds a Data Center here, or joins one. A member shows its Data Center, and
-//! steers it. Every page works without the script; forms post, and the answer is a page. With the script
-//! an open page follows what changes: it asks for itself anew, and takes over what differs.
+//! A standalone node offers to create or join a cluster. A member shows and manages its cluster.
+//! Every page works without JavaScript, using plain form posts. With the script, an open page
+//! updates live: it fetches itself again and patches the differences.
 
 mod account;
 mod age;
@@ -68,12 +67,12 @@ use peerage_services::access::Asking;
 
 use self::all_settings::{checks, earlier, import};
 
-/// Whoever comes to a path that takes only forms, as after signing in, begins anew.
+/// Redirects a GET of a POST-only path, as happens after signing in, to the start page.
 async fn first() -> Redirect {
     Redirect::to("/")
 }
 
-/// Sends whoever is not signed in to the sign-in page, and from there back.
+/// Middleware that redirects unauthenticated users to the sign-in page, with a return URL.
 async fn sign_in_first(
     Extension(asking): Extension<Asking>,
     request: Request,
@@ -87,7 +86,7 @@ async fn sign_in_first(
     Redirect::to(&format!("/sign-in?to={back}")).into_response()
 }
 
-/// Leads from the pages of a Data Center to the first page, where the node is in none (any more).
+/// Middleware that redirects cluster pages to the start page if the node is not in a cluster.
 async fn join_first(State(agent): State<Agent>, request: Request, next: Next) -> Response {
     match agent.names().1 {
         Some(_) => next.run(request).await,
@@ -95,7 +94,7 @@ async fn join_first(State(agent): State<Agent>, request: Request, next: Next) ->
     }
 }
 
-/// The pages of a member.
+/// Returns the routes that require cluster membership.
 fn of_data_center(agent: &Agent) -> Router<Agent> {
     Router::new()
         .route("/nodes", get(nodes::show))
@@ -139,7 +138,7 @@ fn of_data_center(agent: &Agent) -> Router<Agent> {
         .route_layer(from_fn_with_state(agent.clone(), join_first))
 }
 
-/// The routes to the pages of this agent.
+/// Returns the routes of the web UI.
 pub fn pages(agent: Agent) -> Router {
     let of_the_signed_in = of_data_center(&agent)
         .route("/", get(summary::show))

@@ -1,4 +1,4 @@
-//! The choice of a language and of colours. A cookie keeps it, so that each browser has its own.
+//! Language and theme preferences, stored per browser in cookies.
 
 use axum::extract::Form;
 use axum::http::HeaderValue;
@@ -10,7 +10,7 @@ use super::sign_in::Way;
 use super::view::{LANGUAGE, THEME, Theme};
 use super::words::Language;
 
-/// How long a browser keeps a choice, in seconds: a year.
+/// Lifetime of a preference cookie in seconds: one year.
 const KEPT_S: u32 = 365 * 24 * 3600;
 
 #[derive(Deserialize, Default)]
@@ -24,7 +24,7 @@ pub(super) struct Choice {
 pub(super) async fn choose(Form(choice): Form<Choice>) -> Response {
     let mut response = Redirect::to(Way::to(choice.to).path()).into_response();
     let language = choice.language.as_deref().and_then(Language::of_tag).map(Language::tag);
-    // Any other word means the colours of the system.
+    // An unknown value selects the system theme.
     let theme = choice.theme.map(|word| Theme::of_word(&word).map_or("", Theme::word));
     for (name, value) in [(LANGUAGE, language), (THEME, theme)] {
         let Some(value) = value else { continue };

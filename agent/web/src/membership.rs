@@ -1,4 +1,5 @@
-//! Forms that change who belongs: rename, accept, remove, leave. Each says first what it means.
+//! Forms that change the membership: rename, accept, remove and leave. Each explains its
+//! consequences first.
 
 use std::slice::from_ref;
 
@@ -23,7 +24,7 @@ pub(super) struct Renaming {
     name: String,
 }
 
-/// The form that renames a member.
+/// Shows the form that renames a member.
 pub(super) async fn ask_name(view: View, Path(node): Path<String>) -> Response {
     naming(&view, &node, None, None)
 }
@@ -82,7 +83,7 @@ pub(super) async fn confirm(view: View, Path(node): Path<String>) -> Response {
     }
 }
 
-/// The form that renames the Data Center.
+/// Shows the form that renames the cluster.
 pub(super) async fn ask_whole_name(view: View) -> Response {
     naming_whole(&view, None, None)
 }
@@ -116,10 +117,10 @@ fn naming_whole(view: &View, typed: Option<&str>, error: Option<&ApiError>) -> R
     answering(error, view.framed(&title, "nodes", None, &content))
 }
 
-/// The members that are to be removed: each is a field `node`.
+/// The fields of the removal form, with one `node` field per member.
 type Fields = Vec<(String, String)>;
 
-/// The form that removes members, with what it means.
+/// Shows the form that confirms the removal of members.
 pub(super) async fn ask_removal(view: View, Query(fields): Query<Fields>) -> Response {
     removing(&view, &meant(&fields), None)
 }
@@ -141,19 +142,19 @@ pub(super) async fn remove(view: View, Form(fields): Form<Fields>) -> Response {
         if let Err(error) =
             view.ask(RemoveMember { node: node.clone(), force, confirm: false }).await
         {
-            // Those before it are removed; the form goes on with the others.
+            // The earlier nodes are already removed, so show the form for the rest.
             return removing(&view, &nodes[done..], Some(&error));
         }
     }
     Redirect::to(Tab::Nodes.path()).into_response()
 }
 
-/// What went wrong. A mistake in the form is told in the reader's language, the rest in that of the api.
+/// Renders an error. Form validation errors are localized, API errors are in English.
 fn refused(view: &View, error: &ApiError) -> Markup {
     let words = &view.words().nodes;
     match error.code {
         ErrorCode::BadRequest if error.message == words.mistyped => amiss(words.mistyped),
-        // The hint of the api names the flag of a command; here there is a box.
+        // The API's hint names a CLI flag, but this page has a checkbox.
         ErrorCode::NeedsForce => html! {
             (wrong(&ApiError { hint: None, ..error.clone() }))
             p { (words.tick_below) }
@@ -238,7 +239,7 @@ pub(super) struct Leaving {
     force: Option<String>,
 }
 
-/// The form by which this node leaves.
+/// Shows the form that confirms leaving the cluster.
 pub(super) async fn ask_leave(view: View) -> Response {
     leaving(&view, None)
 }
@@ -254,7 +255,7 @@ pub(super) async fn leave(view: View, Form(asked): Form<Leaving>) -> Response {
     }
 }
 
-/// What has become of this node. Whoever signed in as a user of this host stays signed in.
+/// Renders the result of leaving. A user who signed in as a Unix user of this host stays signed in.
 fn departed(view: &View, departure: &Departure) -> Response {
     let words = &view.words().nodes;
     let title = (words.departed)(&view.agent.names().0, &departure.datacenter.name);

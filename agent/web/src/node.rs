@@ -1,4 +1,4 @@
-//! The page of one member: what is known of it, with its age, and what happened to it.
+//! The page of one member: its status, how recent that is, and its events.
 
 use axum::extract::Path;
 use axum::response::Response;
@@ -16,10 +16,10 @@ use super::summary::happened;
 use super::view::View;
 use super::{guests, own_links};
 
-/// How many of its latest events are shown.
+/// Number of recent events shown.
 const EVENTS_MAX: usize = 12;
 
-/// Within so many milliseconds of its peers a clock is right.
+/// Clock offset below which a clock counts as in sync, in milliseconds.
 const CLOCK_FITS_MS: u64 = 100;
 
 pub(super) async fn show(view: View, Path(name): Path<String>) -> Response {
@@ -51,7 +51,7 @@ pub(super) async fn show(view: View, Path(name): Path<String>) -> Response {
 }
 
 impl View {
-    /// The member with this name or id.
+    /// Looks up a member by name or ID.
     pub(super) fn member(&self, name: &str) -> Result<&Member, ApiError> {
         let same = |member: &&Member| member.id == name || member.name.eq_ignore_ascii_case(name);
         self.members().iter().find(same).ok_or_else(|| {
@@ -64,7 +64,8 @@ impl View {
     }
 }
 
-/// The head of a page about a member, in the member's colour, so that nobody takes it for another.
+/// Renders the header of a page about a member, in the member's colour so that it is not mistaken
+/// for another.
 pub(super) fn plate(view: &View, member: &Member, acts: &Markup) -> Markup {
     let words = &view.words().nodes;
     html! {

@@ -1,4 +1,4 @@
-//! The page of all members: which there are, filtered by the URL, and what can be done with several.
+//! The member list, filtered by the query string, with bulk actions.
 
 use axum::extract::Query;
 use axum::response::Response;
@@ -14,16 +14,16 @@ use super::filter::Filter;
 use super::page::{coded, sentence};
 use super::view::View;
 
-/// By what nodes can be filtered, beside the terms of a target.
+/// The filter keys that are supported in addition to those of a node selector.
 const KEYS: [&str; 1] = ["path"];
 
-/// What the URL says.
+/// The query parameters of the list.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Wanted {
     /// The filter.
     q: String,
-    /// Whether members that left or were removed are shown, too.
+    /// Set to include members that left or were removed.
     former: Option<String>,
 }
 
@@ -31,7 +31,7 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
     let words = &view.words().nodes;
     let (own, terms): (Vec<&str>, Vec<&str>) =
         wanted.q.split_whitespace().partition(|term| term.starts_with("path:"));
-    // The pages show the beginning of an id, and people filter by the beginning of a version.
+    // Match IDs and versions by prefix, since the web UI shows only the start of an ID.
     let begun = |term: &&str| {
         format!(
             "{term}{}",
@@ -130,7 +130,7 @@ fn table(view: &View, members: &[&Member]) -> Markup {
 
 fn row(view: &View, member: &Member, picks: bool) -> Markup {
     let words = &view.words().nodes;
-    // What a node said of itself before it fell silent is old.
+    // The load of a node that is not online is stale.
     let is_alive = member.state == MemberState::Alive;
     let load = member.load.filter(|_| is_alive);
     html! {

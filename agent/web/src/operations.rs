@@ -1,4 +1,4 @@
-//! All operations, for whoever writes a program: what they do, what they take, and how to ask for them.
+//! The API reference page: each operation with its description, its fields and an example.
 
 use std::fmt::Write;
 
@@ -15,7 +15,7 @@ use super::page::{Width, coded, panel};
 use super::view::View;
 
 pub(super) async fn show(view: View, request: Request) -> Response {
-    // HTTP/2 tells the host in the URL, HTTP/1.1 in a header.
+    // HTTP/2 puts the host in the URI, HTTP/1.1 in a header.
     let told = request.uri().authority().map(|authority| authority.as_str());
     let told = told.or_else(|| request.headers().get(HOST)?.to_str().ok());
     let host = told.unwrap_or("localhost");
@@ -93,7 +93,7 @@ fn row(field: &Field) -> Markup {
     }
 }
 
-/// A command that asks for the operation. What is in capitals is to be filled in.
+/// Builds an example curl command for an operation, with placeholders in capitals.
 fn example(operation: &Description, host: &str) -> String {
     let mut path = operation.path.clone();
     let mut query = Vec::new();

@@ -1,4 +1,4 @@
-//! The addresses at which others are to reach this node, as somebody chooses them who lets it join.
+//! The part of the join form that selects the addresses which this node advertises.
 
 use maud::{Markup, html};
 use peerage_api::links::{LinkWish, Links, OwnLink, SetLinks};
@@ -6,38 +6,39 @@ use peerage_types::links::{ADDRESSES_MAX, Place};
 
 use super::view::View;
 
-/// What the form sends. It shows the node's own addresses, and those that were typed before.
+/// The address fields of the join form: the node's own addresses and those typed earlier.
 #[derive(Debug, Clone, Default)]
 pub(super) struct OwnAddresses {
-    /// Those that are ticked or typed.
+    /// The addresses that are checked or typed.
     pub(super) chosen: Vec<String>,
-    /// All that the form has shown, also those that are not ticked; none before there was a form.
+    /// All addresses that the form showed, including unchecked ones. Empty before the first
+    /// submission.
     shown: Vec<String>,
 }
 
 impl OwnAddresses {
-    /// Takes an address that is ticked or typed. Beyond what a node may have, one more is taken, so that
-    /// it is refused.
+    /// Adds a checked or typed address. Accepts one more than the limit, so that validation rejects
+    /// the list.
     pub(super) fn choose(&mut self, address: String) {
         if self.chosen.len() <= ADDRESSES_MAX && !self.chosen.contains(&address) {
             self.chosen.push(address);
         }
     }
 
-    /// Takes an address that the form has shown.
+    /// Records an address that the form showed.
     pub(super) fn show(&mut self, address: String) {
         if self.shown.len() < 2 * ADDRESSES_MAX && !self.shown.contains(&address) {
             self.shown.push(address);
         }
     }
 
-    /// Whether somebody has unticked all of them.
+    /// Returns whether the user has unchecked all addresses.
     pub(super) fn are_refused(&self) -> bool {
         self.chosen.is_empty() && !self.shown.is_empty()
     }
 
-    /// The links that this node is to have; `None` where it has them, and they are not only tried. Those
-    /// that it has keep their priority and their name.
+    /// Returns the request that sets the chosen links, or `None` if they are already set and not on
+    /// trial. Existing links keep their priority and name.
     pub(super) fn wish(&self, known: &[OwnLink], are_tried: bool) -> Option<SetLinks> {
         let is_same = !are_tried && self.chosen.iter().eq(known.iter().map(|link| &link.address));
         let wish = |address: &String| {
@@ -52,12 +53,12 @@ impl OwnAddresses {
             .then(|| SetLinks { links: self.chosen.iter().map(wish).collect(), try_for: None })
     }
 
-    /// The part of the form.
+    /// Renders the address fields.
     pub(super) fn fields(&self, view: &View, known: &Links) -> Markup {
         let words = &view.words().join;
         let known = &known.links;
         let is_known = |address: &&String| known.iter().any(|link| link.address == **address);
-        // What is no address stays in its field, where it can be mended.
+        // An invalid address stays in the text field, so that the user can correct it.
         let (typed, wrong): (Vec<_>, Vec<_>) = (self.chosen.iter())
             .filter(|address| !is_known(address))
             .partition(|address| address.parse::<Place>().is_ok());

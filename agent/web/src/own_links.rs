@@ -1,5 +1,5 @@
-//! The page on which somebody sets where this node is reached. It offers a trial first: a wrong address can
-//! cut the node off.
+//! The page that sets this node's addresses. It offers a trial first, because a wrong address can
+//! disconnect the node.
 
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -16,16 +16,16 @@ use super::datacenter::Tab;
 use super::page::{answering, coded, field, wrong};
 use super::view::View;
 
-/// Where the page is.
+/// URL path of the page.
 pub(super) const PATH: &str = "/links";
 
-/// What the form sends.
+/// The fields of the links form.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Typed {
-    /// One link in a line.
+    /// One link per line.
     links: String,
-    /// The button.
+    /// The button that was pressed.
     what: What,
 }
 
@@ -63,7 +63,7 @@ async fn carry_out(view: &View, typed: &Typed) -> Answer<Links> {
     view.ask(SetLinks { links, try_for }).await
 }
 
-/// The links that the lines name. Those that the node has keep their names.
+/// Parses one link per line. Existing links keep their names.
 fn wished(lines: &str, known: &Links) -> Result<Vec<LinkWish>, String> {
     let lines = lines.lines().map(str::trim).filter(|line| !line.is_empty());
     let wish = |line: &str| {
@@ -74,7 +74,7 @@ fn wished(lines: &str, known: &Links) -> Result<Vec<LinkWish>, String> {
     lines.map(wish).collect()
 }
 
-/// The links as lines of the form.
+/// Formats the links for the form, one per line.
 fn lines(links: &Links) -> String {
     let best = u64::from(Priority::BEST);
     let line = |(address, priority): (&String, u64)| match priority == best {
@@ -92,7 +92,7 @@ async fn page(view: &View, refused: Option<(&str, &ApiError)>) -> Response {
     };
     let words = &view.words().nodes;
     let title = (words.links_of)(&view.agent.names().0);
-    // The buttons beside the form send no text.
+    // The buttons outside the form submit no text.
     let typed = refused.map(|(typed, _)| typed).filter(|typed| !typed.is_empty());
     let typed = typed.map_or_else(|| lines(&links), str::to_owned);
     let content = html! {
@@ -104,7 +104,7 @@ async fn page(view: &View, refused: Option<(&str, &ApiError)>) -> Response {
         div.stack.page-narrow {
             @if let Some((_, error)) = refused { (wrong(error)) }
             @if let Some(until) = &links.tried_until {
-                // The page looks again, and so shows what holds when the time is over.
+                // The page polls, so that it shows the restored links when the trial expires.
                 div.notice.warned data-again[view.seconds_until(until).is_some_and(|left| left <= TRY_SECONDS)] {
                     i.g.due aria-hidden="true" {}
                     form method="post" action=(PATH) {
@@ -122,7 +122,7 @@ async fn page(view: &View, refused: Option<(&str, &ApiError)>) -> Response {
                         div.body {
                             p { (if links.source == "set" { words.links_set } else { words.links_found }) }
                             (field("links", words.links, words.links_help, &html! {
-                                // A browser leaves the first line break out.
+                                // Browsers drop the first newline in a textarea.
                                 textarea.mono id="links" name="links" rows="5" spellcheck="false" required {
                                     "\n" (typed)
                                 }

@@ -1,4 +1,5 @@
-//! What all pages have in common: the document, the bar, and the pieces that panels are made of.
+//! The layout and components that all pages share: the HTML document, the top bar, panels and form
+//! fields.
 
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
@@ -14,10 +15,10 @@ use super::crest::{SPRITE, crest, drawing};
 use super::view::{LANGUAGE, THEME, Theme, View};
 use super::words::Language;
 
-/// How many nodes in maintenance the banner names.
+/// Maximum number of nodes listed in the maintenance banner.
 const NAMED_MAX: usize = 8;
 
-/// How wide a page is that has no tree beside it.
+/// The width of a page without a sidebar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Width {
     /// For tables and panels side by side.
@@ -36,21 +37,21 @@ impl Width {
 }
 
 impl View {
-    /// The page with this title and content, and nothing beside it.
+    /// Renders a page without a sidebar.
     pub(super) fn page(&self, title: &str, width: Width, content: &Markup) -> Response {
         let body = html! { (self.bar(None)) main #main { (self.banners()) (content) } };
         self.document(title, width.class(), &body)
     }
 
-    /// Whether the open page follows what changes. The answer to a form does not: it may hold what is shown
-    /// once. Neither do pages that show nothing of the Data Center.
+    /// Returns whether the page updates live. Responses to forms do not, because they may contain a
+    /// secret that is shown only once. Neither do pages without cluster state.
     fn follows(&self) -> bool {
         let is_still =
             ["/guide", "/api", "/account"].iter().any(|still| self.here.starts_with(still));
         !self.is_answer && !is_still && self.asking.who.is_ok()
     }
 
-    /// A whole document.
+    /// Renders a complete HTML document.
     pub(super) fn document(&self, title: &str, class: &str, body: &Markup) -> Response {
         let (node, words) = (self.agent.names().0, &self.words().shell);
         let edition = self.follows().then_some(&self.edition);
@@ -77,7 +78,7 @@ impl View {
         Html(markup.into_string()).into_response()
     }
 
-    /// The bar at the top. `guide` is the topic of the guide that explains the page.
+    /// Renders the top bar. `guide` is the topic of the guide that explains the page.
     pub(super) fn bar(&self, guide: Option<&str>) -> Markup {
         let ((node, datacenter), words) = (self.agent.names(), &self.words().shell);
         let is_member = datacenter.is_some() && self.asking.who.is_ok();
@@ -99,7 +100,7 @@ impl View {
                         input type="search" name="q" placeholder=(words.find) aria-label=(words.find);
                         kbd.js-only aria-hidden="true" { "/" }
                     }
-                    // Without the script there is a way to look again.
+                    // Without JavaScript, offer a reload link.
                     @if self.follows() {
                         span.live #live {
                             a.no-js href=(self.here) { (words.reload) }
@@ -117,8 +118,8 @@ impl View {
         }
     }
 
-    /// What stands above every content: that one sees the pages as somebody else; the nodes in maintenance; and, for the script, that
-    /// the node does not answer.
+    /// Renders the banners for impersonation and for nodes in maintenance, and the script's
+    /// templates for a lost connection or session.
     pub(super) fn banners(&self) -> Markup {
         let (node, words) = (self.agent.names().0, &self.words().shell);
         let others = self.current().filter(|member| !member.is_self);
@@ -154,7 +155,7 @@ impl View {
         }
     }
 
-    /// The banner of the nodes in maintenance. Of one alone it tells more.
+    /// Renders the banner of the nodes in maintenance, with details if it concerns a single node.
     fn maintenances(&self) -> Markup {
         let words = &self.words().guests;
         let all: Vec<_> =
@@ -184,7 +185,7 @@ impl View {
         }
     }
 
-    /// The menu of whoever looks at the page.
+    /// Renders the user menu.
     fn menu(&self) -> Markup {
         let words = &self.words().shell;
         let who = self.asking.who.as_ref().ok();
@@ -205,8 +206,8 @@ impl View {
                         a href="/api" { (words.programs) }
                     }
                     a href="/guide" { (words.guide) }
-                    // After a choice the browser looks at the page anew, which would lose the answer to a
-                    // form, such as a secret that is shown once.
+                    // Changing a preference reloads the page, which would lose the response to a
+                    // form, such as a secret that is shown only once.
                     @if !self.is_answer {
                     form method="post" action="/look" {
                         input type="hidden" name="to" value=(self.here);
@@ -228,7 +229,7 @@ impl View {
         }
     }
 
-    /// The page that tells why another one is not shown.
+    /// Renders an error page in place of the requested page.
     pub(super) fn failed(&self, error: &ApiError) -> Response {
         let words = &self.words().shell;
         let content = html! {
@@ -244,7 +245,8 @@ impl View {
         answering(Some(error), self.page(words.not_shown, Width::Narrow, &content))
     }
 
-    /// Why there is no form here; nothing where the reader has the right.
+    /// Renders why the user lacks a privilege, in place of a form. Returns `None` if the user has
+    /// it.
     pub(super) fn may_not(&self, right: Right<'_>) -> Option<Markup> {
         let reason = self.why_not(right)?;
         Some(html! {
@@ -255,7 +257,8 @@ impl View {
         })
     }
 
-    /// A button that copies the text of the element with this id; without the script one can mark it.
+    /// Renders a button that copies the text of the element with this ID. Without JavaScript it is
+    /// hidden.
     pub(super) fn copying(&self, what: &str) -> Markup {
         let words = &self.words().shell;
         html! {
@@ -266,7 +269,7 @@ impl View {
     }
 }
 
-/// The answer to a form, with the status of what went wrong, if something did.
+/// Sets a page's HTTP status to that of the error, if there is one.
 pub(super) fn answering(error: Option<&ApiError>, mut page: Response) -> Response {
     let status = error.and_then(|error| StatusCode::from_u16(error.code.http_status()).ok());
     if let Some(status) = status {
@@ -275,7 +278,7 @@ pub(super) fn answering(error: Option<&ApiError>, mut page: Response) -> Respons
     page
 }
 
-/// What went wrong, and what to do about it, in the words of the api, which are English.
+/// Renders an API error and its hint, marked as English.
 pub(super) fn wrong(error: &ApiError) -> Markup {
     html! {
         div.notice.bad role="alert" {
@@ -288,7 +291,7 @@ pub(super) fn wrong(error: &ApiError) -> Markup {
     }
 }
 
-/// What somebody has to put right, in the reader's own language.
+/// Renders a localized validation error.
 pub(super) fn amiss(message: &str) -> Markup {
     html! {
         div.notice.bad role="alert" {
@@ -298,14 +301,14 @@ pub(super) fn amiss(message: &str) -> Markup {
     }
 }
 
-/// Words with which messages of the api begin, and which are no names.
+/// First words of API messages that are safe to capitalize, since they are not names.
 const FIRST_WORDS: [&str; 24] = [
     "a", "all", "an", "another", "as", "check", "choose", "either", "if", "it", "its", "look",
     "make", "no", "nothing", "only", "open", "set", "that", "the", "there", "this", "wait", "you",
 ];
 
-/// A message of the api as a sentence: it begins with a capital letter, unless a name stands there, and ends
-/// with a full stop.
+/// Formats an API message as a sentence: capitalizes it unless it starts with a name, and adds a
+/// full stop.
 pub(super) fn sentence(message: &str) -> String {
     let first = message.split([' ', ',']).next().unwrap_or_default();
     let mut sentence = message.to_owned();
@@ -320,7 +323,7 @@ pub(super) fn sentence(message: &str) -> String {
     sentence
 }
 
-/// A text in which code stands between backticks.
+/// Renders text in which backticks mark inline code.
 pub(super) fn coded(text: &str) -> Markup {
     html! {
         @for (index, part) in text.split('`').enumerate() {
@@ -329,7 +332,7 @@ pub(super) fn coded(text: &str) -> Markup {
     }
 }
 
-/// What a node says that needs somebody, as items of a list.
+/// Renders a node's notices as list items.
 pub(super) fn notices(notices: &[Notice]) -> Markup {
     html! {
         @for notice in notices {
@@ -344,17 +347,17 @@ pub(super) fn notices(notices: &[Notice]) -> Markup {
     }
 }
 
-/// The beginning of an id, enough to tell it from others.
+/// Returns the first eight characters of an ID.
 pub(super) fn short(id: &str) -> &str {
     id.get(..8).unwrap_or(id)
 }
 
-/// A panel with this heading.
+/// Renders a panel with a heading.
 pub(super) fn panel(heading: &str, body: &Markup) -> Markup {
     html! { section.panel { header { h2 { (heading) } } div.body { (body) } } }
 }
 
-/// A field of a form, with a help that may be empty.
+/// Renders a labelled form field. `help` may be empty.
 pub(super) fn field(id: &str, label: &str, help: &str, control: &Markup) -> Markup {
     html! {
         div.field {
@@ -365,7 +368,7 @@ pub(super) fn field(id: &str, label: &str, help: &str, control: &Markup) -> Mark
     }
 }
 
-/// A box to tick, with what it means.
+/// Renders a checkbox with a label and a help text.
 pub(super) fn check(name: &str, label: &str, help: &str, is_on: bool) -> Markup {
     html! {
         label.check {

@@ -1,20 +1,23 @@
-//! What people paste as Join Information: the string, whole or broken into lines, or the command around it.
+//! Extracts Join Information from pasted text, which may be wrapped over several lines or include
+//! the surrounding command.
 
 use peerage_cluster::invitation::{JoinInformation, Secret, TokenError};
 
 use super::words::Words;
 
-/// The beginning of the strings of all versions; a number and `-` follow.
+/// The prefix of Join Information in all versions. A version number and `-` follow.
 const PREFIX: &str = "peerage";
 
-/// At how many places of a text a string is looked for: a host may have a name that begins like one.
+/// Maximum number of candidate positions tried. A host name in a shell prompt can look like the
+/// prefix.
 const STARTS_MAX: usize = 8;
 
-/// Into how many pieces a string may be broken, and how long it may be.
+/// Maximum number of pieces that a token may be split into. `CHARS_MAX` limits its length.
 const PIECES_MAX: usize = 256;
 const CHARS_MAX: usize = 8 * 1024;
 
-/// The Join Information in a pasted text; all that may be meant, where none is whole.
+/// Extracts the Join Information from pasted text. If no complete token is found, returns the best
+/// candidate.
 pub(super) fn information(pasted: &str) -> String {
     let found = starts(pasted).take(STARTS_MAX).find_map(|start| whole(&pasted[start..]));
     found.unwrap_or_else(|| {
@@ -23,7 +26,7 @@ pub(super) fn information(pasted: &str) -> String {
     })
 }
 
-/// Where a string may begin.
+/// Returns the offsets at which a token may start.
 fn starts(text: &str) -> impl Iterator<Item = usize> {
     text.match_indices(PREFIX).map(|(at, _)| at).filter(|at| {
         let rest = &text[at + PREFIX.len()..];
@@ -32,7 +35,7 @@ fn starts(text: &str) -> impl Iterator<Item = usize> {
     })
 }
 
-/// The string with which this text begins. Its checksum tells where it ends, whatever follows.
+/// Returns the token at the start of `text`. Its checksum determines where it ends.
 fn whole(text: &str) -> Option<String> {
     let is_of_it = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     let pieces = text.split(|c| !is_of_it(c)).filter(|piece| !piece.is_empty());
@@ -49,7 +52,7 @@ fn whole(text: &str) -> Option<String> {
     None
 }
 
-/// Why this is no Join Information, in the reader's language; `None` where it is.
+/// Returns a localized message for invalid Join Information, or `None` if it is valid.
 pub(super) fn mistake(token: &str, words: &Words) -> Option<&'static str> {
     let words = &words.join;
     Some(match JoinInformation::parse(token).err()? {
@@ -61,7 +64,7 @@ pub(super) fn mistake(token: &str, words: &Words) -> Option<&'static str> {
     })
 }
 
-/// Whether this password belongs to the Join Information.
+/// Returns whether the password matches the Join Information.
 pub(super) fn opens(token: &str, password: &str) -> bool {
     let secret = Secret::from_password(password);
     let information = JoinInformation::parse(token);

@@ -1,9 +1,9 @@
-//! A QR code (ISO/IEC 18004) as a drawing, for the camera of another device.
+//! Renders QR codes (ISO/IEC 18004) as SVG.
 
 use maud::{Markup, html};
 use qrcode::{Color, EcLevel, QrCode};
 
-/// The code of a text; nothing where the text is longer than the largest code holds.
+/// Renders `text` as a QR code. Renders nothing if it exceeds the capacity of the largest code.
 pub(super) fn code_of(text: &str) -> Markup {
     let Ok(code) = QrCode::with_error_correction_level(text, EcLevel::L) else {
         return Markup::default();

@@ -1,4 +1,5 @@
-//! The page that tells who reaches whom: what is wrong first, in words, then the whole matrix.
+//! The reachability page: a list of connectivity problems, followed by the full node-to-node
+//! matrix.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -14,38 +15,38 @@ use serde::Deserialize;
 use super::datacenter::Tab;
 use super::view::View;
 
-/// How many nodes are shown at once.
+/// Number of nodes per page.
 const SHOWN: u32 = 16;
 
-/// How many findings of one kind are told.
+/// Maximum number of findings shown per kind.
 const FOUND_MAX: usize = 4;
 
-/// From these round trips on a cell is darker, in milliseconds.
+/// Latency thresholds at which a cell gets darker, in milliseconds.
 const SLOW_MS: f64 = 1.0;
 const SLOWER_MS: f64 = 5.0;
 
-/// What the URL says.
+/// The query parameters of the page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Wanted {
-    /// The node after which the page begins.
+    /// Pagination cursor: the page starts after this node.
     after: Option<String>,
-    /// Whether the nodes connect with each other first.
+    /// Whether the nodes connect to each other first, to measure every pair.
     measure: bool,
 }
 
-/// How one node sees another.
+/// The connectivity from one node to another.
 #[derive(Debug, Clone, PartialEq)]
 enum Cell {
-    /// It reaches it, in so many milliseconds.
+    /// Reached directly, with the round-trip time in milliseconds.
     Direct(Option<f64>),
-    /// Through this other node.
+    /// Relayed through the named node.
     Via(String),
-    /// It holds no connection with it, and has heard from others that it is alive.
+    /// Not connected, but alive according to gossip.
     Unmeasured,
-    /// It does not.
+    /// Unreachable.
     No,
-    /// Nobody could ask.
+    /// The source node could not be queried.
     Unknown,
 }
 
@@ -61,10 +62,10 @@ impl Cell {
     }
 }
 
-/// Who reaches whom, of the nodes that are shown.
+/// The connectivity between the nodes on the page.
 struct Map<'m> {
     nodes: Vec<&'m Member>,
-    /// By the ids of the one that says it and of the one that it says it of.
+    /// Keyed by the ids of the reporting node and the target node.
     cells: BTreeMap<(String, String), Cell>,
 }
 
@@ -89,7 +90,8 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
     let asked =
         view.ask(ListReach { after: wanted.after.clone(), limit, measure: wanted.measure }).await;
     if wanted.measure && asked.is_ok() {
-        // The connections stand now. An open page loads its address again and again.
+        // The connections are now established. Redirect, because an open page reloads its URL
+        // periodically and would measure each time.
         let page = format!("{}?after={}", Tab::Reachability.path(), url_encoded(&after, false));
         return Redirect::to(&page).into_response();
     }
@@ -134,7 +136,8 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
     view.tab(Tab::Reachability, &html! { li { (words.fact) } }, &content).await
 }
 
-/// What is wrong, in words. A node that is down for all is told on other pages.
+/// Renders the connectivity problems. Nodes that are offline for everyone are reported on other
+/// pages.
 fn findings(view: &View, map: &Map<'_>) -> Markup {
     let words = &view.words().reachability;
     let is_there = |node: &&&Member| node.state != MemberState::Down;

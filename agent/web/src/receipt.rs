@@ -1,29 +1,30 @@
-//! Who holds what this node holds: the receipt of a write, for as long as somebody looks.
+//! Replication status: which members have the same settings as this node. Shown after a write, and
+//! updated while the page is open.
 
 use maud::{Markup, html};
 use peerage_api::members::{Member, MemberState};
 
 use super::view::View;
 
-/// Whether a member holds the newest settings.
+/// Whether a member has the latest settings.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Held {
     Yes,
-    /// It answers, and is just taking them.
+    /// Online and still syncing.
     Taking,
-    /// It does not answer.
+    /// Offline.
     Absent,
 }
 
 impl View {
-    /// How many members hold what this node holds, of how many.
+    /// Returns the number of members in sync with this node, and the total.
     pub(super) fn in_step(&self) -> (usize, usize) {
         let Some(own) = self.own_digest() else { return (0, 0) };
         let held = self.current().filter(|member| held(member, Some(own)) == Held::Yes).count();
         (held, self.current().count())
     }
 
-    /// Whether a member is just taking the newest settings.
+    /// Returns whether any member is still syncing the latest settings.
     pub(super) fn is_taken(&self) -> bool {
         let own = self.own_digest();
         own.is_some() && self.current().any(|member| held(member, own) == Held::Taking)
@@ -33,11 +34,11 @@ impl View {
         self.current().find(|member| member.is_self)?.digest.as_deref()
     }
 
-    /// The roll of who holds what, and the exceptions by name, with what becomes of them.
+    /// Renders one tick per member, then lists the members that are not in sync, with the reason.
     pub(super) fn receipt(&self) -> Markup {
         let (words, own) = (&self.words().state, self.own_digest());
         if own.is_none() {
-            // Whoever may not look at this node is not told who else holds what it does.
+            // A user who may not view this node does not see its replication status either.
             return Markup::default();
         }
         let (count, all) = self.in_step();
@@ -52,7 +53,7 @@ impl View {
                     }
                 }
             }
-            // A page in motion looks again soon.
+            // While a sync is in progress, the page refreshes sooner.
             p data-again[self.is_taken()] { ((words.held)(count, all)) }
             @if !others.is_empty() {
                 ul {

@@ -1,4 +1,5 @@
-//! The secrets of a document, for whoever may see them and asks for it. Each look is an event.
+//! Reveals the secrets of a document on request, to users who may read them. Each access is
+//! recorded as an event.
 
 use axum::extract::Path;
 use axum::response::Response;
@@ -11,7 +12,7 @@ use super::value::text_of;
 use super::view::View;
 
 pub(super) async fn reveal(view: View, Path(path): Path<String>) -> Response {
-    // The event would name the user as whom the reader sees the pages.
+    // The event would be attributed to the impersonated user.
     if view.really.is_some() {
         return view.failed(&super::other_eyes::only_looks());
     }

@@ -1,4 +1,4 @@
-//! The fields of a document in a section, as its form shows them.
+//! Maps the schema of a settings section to the fields of a document form.
 
 use maud::{Markup, html};
 use peerage_api::settings::StampedDocument;
@@ -12,13 +12,13 @@ use super::value::{in_line, text_of};
 use super::view::View;
 use super::words::Language;
 
-/// What stands for the empty text in a form.
+/// The form input that stands for the empty string.
 const EMPTY: &str = "\"\"";
 
-/// How many characters of the state that fits are shown.
+/// Maximum number of characters shown of the last valid state.
 const IN_FORCE_CHARS_MAX: usize = 4_000;
 
-/// Which fields a form offers.
+/// The fields that a document form offers.
 pub(super) struct Offer {
     section: &'static Section,
     rules: Vec<&'static Rule>,
@@ -27,8 +27,8 @@ pub(super) struct Offer {
 }
 
 impl Offer {
-    /// The fields that a document at this path may have, if it is in a section. `type_of` tells what its
-    /// field `type` says by now.
+    /// Returns the fields allowed at `path`, or `None` if it is not in a section. `type_of` is the
+    /// current value of the `type` field.
     pub(super) fn of(path: &str, type_of: Option<&str>) -> Option<Self> {
         let section = Section::of(path)?;
         let of_type = type_of.and_then(|name| section.of_type(name));
@@ -37,19 +37,19 @@ impl Offer {
         Some(Self { section, rules, lacks_type })
     }
 
-    /// The names of the fields, in the order of the form.
+    /// Returns the field names in form order.
     pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
         let of_type = (!self.section.types.is_empty()).then_some(TYPE);
         of_type.into_iter().chain(self.rules.iter().map(|rule| rule.name))
     }
 
-    /// Whether a document must have the field.
+    /// Returns whether the field is required.
     pub(super) fn requires(&self, field: &str) -> bool {
         (field == TYPE && !self.section.types.is_empty())
             || self.rules.iter().any(|rule| rule.name == field && rule.required)
     }
 
-    /// What the field is for, what it holds, and what holds where it is empty.
+    /// Renders the help text of a field, including its default.
     pub(super) fn help(&self, view: &View, field: &str) -> Markup {
         let Some(rule) = self.rules.iter().find(|rule| rule.name == field) else {
             return Markup::default();
@@ -64,7 +64,7 @@ impl Offer {
         }
     }
 
-    /// The control in which the value of the field is chosen; `None` where it is typed.
+    /// Renders a drop-down list for the field, or returns `None` if it takes free text.
     pub(super) fn choices(
         &self,
         view: &View,
@@ -98,20 +98,20 @@ impl Offer {
         })
     }
 
-    /// Whether the field may have several lines.
+    /// Returns whether the field may have several lines.
     pub(super) fn has_lines(&self, field: &str) -> bool {
         let rule = self.rules.iter().find(|rule| rule.name == field);
         rule.is_some_and(|rule| matches!(rule.kind, Kind::Text(form) if form.has_lines()))
     }
 
-    /// A value that fits, to be shown where nothing is typed yet.
+    /// Returns a valid example value, for use as a placeholder.
     pub(super) fn example(&self, field: &str) -> String {
         let rule = self.rules.iter().find(|rule| rule.name == field && !is_free(&rule.kind));
         rule.map(|rule| text_in_form(&typed(&rule.kind.example()))).unwrap_or_default()
     }
 }
 
-/// Whether any words fit, so that an example tells nothing.
+/// Returns whether the field takes free text, so that an example would not help.
 fn is_free(kind: &Kind) -> bool {
     match kind {
         Kind::Text(form) => form.fits("any words"),
@@ -124,7 +124,7 @@ fn typed(example: &str) -> Value {
     serde_json::from_str(example).unwrap_or_else(|_| Value::String(example.to_owned()))
 }
 
-/// A help text in the reader's language.
+/// Returns a help text in the user's language.
 pub(super) fn said(help: Help, language: Language) -> &'static str {
     match language {
         Language::English => help.english,
@@ -132,8 +132,8 @@ pub(super) fn said(help: Help, language: Language) -> &'static str {
     }
 }
 
-/// The value that a text in a form stands for: the text itself where the field holds one, and `""` for the
-/// empty text.
+/// Parses form input into a value. A text field takes the input verbatim, except that `""` means
+/// the empty string.
 pub(super) fn typed_in_form(path: &str, field: &str, text: &str) -> Result<Value, TypedError> {
     let rule = Section::of(path).and_then(|section| section.rule(field));
     match rule.map(|rule| rule.kind) {
@@ -142,11 +142,11 @@ pub(super) fn typed_in_form(path: &str, field: &str, text: &str) -> Result<Value
     }
 }
 
-/// The text of a field in a form: that of a list of plain words without its brackets.
+/// Formats a field value for a form. A list of plain words is shown without brackets.
 pub(super) fn text_of_field(path: &str, field: &str, value: &Value) -> String {
     let rule = Section::of(path).and_then(|section| section.rule(field));
     match rule.map(|rule| rule.kind) {
-        // It stays unless somebody types another one.
+        // Leave the input empty: the secret is kept unless a new one is entered.
         _ if is_sealed(value) => String::new(),
         Some(Kind::List(_)) => text_in_form(value),
         Some(Kind::Text(_)) => match value {
@@ -175,7 +175,7 @@ fn text_in_form(value: &Value) -> String {
     }
 }
 
-/// What does not fit in a document, and the latest state that does.
+/// Renders the schema violations of a document and its last valid state.
 pub(super) fn unfit(view: &View, document: Option<&StampedDocument>) -> Markup {
     let words = &view.words().settings;
     let Some(document) = document.filter(|document| !document.faults.is_empty()) else {

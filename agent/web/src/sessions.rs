@@ -1,11 +1,11 @@
-//! Sessions: where somebody is signed in.
+//! The table of sign-in sessions.
 
 use maud::{Markup, html};
 use peerage_api::access::Session;
 
 use super::view::View;
 
-/// The table of these sessions; `end` makes what stands beside one to end it.
+/// Renders these sessions. `end` renders the control that ends one.
 pub(super) fn table(view: &View, sessions: &[Session], end: impl Fn(&Session) -> Markup) -> Markup {
     let words = &view.words().account;
     html! {
@@ -35,12 +35,12 @@ pub(super) fn table(view: &View, sessions: &[Session], end: impl Fn(&Session) ->
     }
 }
 
-/// What people call a browser, out of what it calls itself.
+/// Returns a short browser and OS name for a `User-Agent` header.
 fn browser_named(agent: &str) -> String {
     let named = |names: &[(&str, &'static str)]| {
         names.iter().find(|(mark, _)| agent.contains(mark)).map(|(_, name)| *name)
     };
-    // Most also call themselves by the names of others, which therefore come later.
+    // Order matters: most user agents also contain the names of the browsers listed later.
     let browser = named(&[
         ("Firefox/", "Firefox"),
         ("Edg/", "Edge"),

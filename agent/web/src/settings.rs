@@ -1,4 +1,4 @@
-//! The page of the settings: which documents there are.
+//! The settings page, which lists the documents.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,33 +23,33 @@ use super::value::in_line;
 use super::view::View;
 use super::{all_settings, backup};
 
-/// How many documents are shown at once.
+/// Maximum number of documents shown.
 const SHOWN_MAX: usize = 500;
 
-/// How many characters of the fields of a document are shown.
+/// Maximum number of characters shown of a document's fields.
 const FIELDS_CHARS_MAX: usize = 160;
 
-/// How many characters of the fields of a document are searched.
+/// Maximum number of characters searched in a document's fields.
 const SEARCHED_CHARS_MAX: usize = 4000;
 
-/// What the URL says.
+/// The query parameters of the page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Wanted {
     /// The filter.
     q: String,
-    /// The section: what stands before the first `/`.
+    /// The section: the part of a path before the first `/`.
     section: String,
     /// A document to open.
     path: Option<String>,
 }
 
-/// Where a document has its page.
+/// Returns the URL of a document's page.
 pub(super) fn page_of(path: &str) -> String {
     format!("{}/{}", Tab::Settings.path(), url_encoded(path, true))
 }
 
-/// The way from the page of a document up.
+/// Renders the breadcrumbs of a document's page.
 pub(super) fn crumbs(view: &View, path: &str) -> Markup {
     let section = section(path);
     html! {
@@ -62,14 +62,14 @@ pub(super) fn crumbs(view: &View, path: &str) -> Markup {
 }
 
 impl View {
-    /// The fields that are in conflict, as pairs of the path of the document and the field.
+    /// Returns the conflicting fields as (document path, field) pairs.
     async fn conflicts(&self) -> impl Iterator<Item = (String, String)> {
         let conflicts = self.ask(ListConflicts {}).await;
         let conflicts = conflicts.into_iter().flatten().map(Due::make);
         conflicts.map(|Conflict { path, field, .. }| (path, field))
     }
 
-    /// The fields of a document that are in conflict.
+    /// Returns the conflicting fields of one document.
     pub(super) async fn contested(&self, path: &str) -> Vec<String> {
         let conflicts = self.conflicts().await;
         conflicts.filter(|(of, _)| of == path).map(|(_, field)| field).collect()
@@ -88,7 +88,7 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
     let words = &view.words().settings;
     let filter = Filter::read(&wanted.q, &[]);
     let (mut sections, mut shown, mut all, mut fitting) = (BTreeMap::new(), Vec::new(), 0, 0);
-    // The documents are made one after the other, and few of them are kept.
+    // Build the documents one at a time and keep only those shown, to bound memory.
     for document in documents {
         let document = document.make();
         if !sight.shows(&document) {
@@ -98,7 +98,7 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
         let section = section(&document.path).to_owned();
         let is_in = wanted.section.is_empty() || section == wanted.section;
         *sections.entry(section).or_insert(0) += 1;
-        // Others get their turn, however much there is.
+        // Yield, so that a long list does not starve other tasks.
         yield_now().await;
         if is_in && fits(&filter, &document) {
             fitting += 1;
@@ -145,7 +145,7 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
     view.tab(Tab::Settings, &facts, &content).await
 }
 
-/// The secrets that nodes know which are gone.
+/// Renders a warning about secrets that former members still know.
 async fn exposed(view: &View) -> Markup {
     let words = &view.words().settings;
     let exposed: Vec<ExposedSecret> = view.listed(ListExposed {}).await;
@@ -172,7 +172,7 @@ async fn exposed(view: &View) -> Markup {
     }
 }
 
-/// The command that replaces a key which nobody types.
+/// Returns the command that rotates a generated key.
 fn remedy(view: &View, path: &str, field: &str) -> Option<String> {
     let words = &view.words().certs;
     match path.strip_prefix(ACCOUNTS) {
@@ -181,7 +181,7 @@ fn remedy(view: &View, path: &str, field: &str) -> Option<String> {
     }
 }
 
-/// Where a secret can be set anew.
+/// Returns the URL of the page on which a secret can be replaced.
 fn place_of(path: &str) -> String {
     match path.starts_with(OF_USERS) {
         true => "/permissions".to_owned(),
@@ -190,13 +190,13 @@ fn place_of(path: &str) -> String {
     }
 }
 
-/// Whether a document fits a filter, by its path and the beginning of its fields.
+/// Returns whether a document matches a filter, by its path and the start of its fields.
 pub(super) fn fits(filter: &Filter<'_>, document: &Document) -> bool {
     let text = || format!("{} {}", document.path, in_line(&document.fields, SEARCHED_CHARS_MAX));
     filter.fits(text, |_| String::new())
 }
 
-/// What stands before the first `/` of a path.
+/// Returns the part of a path before the first `/`.
 fn section(path: &str) -> &str {
     path.split('/').next().unwrap_or(path)
 }

@@ -1,4 +1,4 @@
-//! The page on which people sign in, by a link or by a password.
+//! The sign-in page, for a one-time link or a password.
 
 use axum::extract::{Form, Query};
 use axum::http::StatusCode;
@@ -15,10 +15,10 @@ use super::other_eyes;
 use super::page::{Width, field, sentence};
 use super::view::View;
 
-/// How long the path may be to which somebody wanted to go, in bytes.
+/// Maximum length of the redirect target, in bytes.
 const TO_BYTES_MAX: usize = 1024;
 
-/// Where somebody wanted to go.
+/// The page to redirect to after signing in.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Way {
@@ -30,10 +30,10 @@ impl Way {
         Self { to }
     }
 
-    /// A page of this node; what leads elsewhere is not followed.
+    /// Returns the target if it is a path on this node, otherwise `/`, to prevent an open redirect.
     pub(super) fn path(&self) -> &str {
         let to = self.to.as_deref().unwrap_or("/");
-        // Browsers leave tabs and line breaks out, and take a backslash for a slash.
+        // Browsers strip tabs and line breaks, and treat a backslash as a slash.
         let is_here = to.len() <= TO_BYTES_MAX
             && to.starts_with('/')
             && !to.starts_with("//")
@@ -42,7 +42,7 @@ impl Way {
     }
 }
 
-/// What the forms send.
+/// The fields of the sign-in forms.
 #[derive(Deserialize)]
 #[serde(default)]
 #[derive(Default)]
@@ -57,7 +57,7 @@ pub(super) struct Sent {
 pub(super) async fn show(view: View, Query(way): Query<Way>) -> Response {
     match &view.asking.who {
         Ok(_) if way.to.is_some() => Redirect::to(way.path()).into_response(),
-        // Whoever is signed in may open a sign-in link, to go on as another user.
+        // A signed-in user may open a sign-in link to switch to another user.
         Ok(_) | Err(Stranger::Silent) => form(&view, &way, "", None),
         Err(Stranger::Refused(why)) => form(&view, &way, "", Some(why)),
     }
@@ -65,7 +65,7 @@ pub(super) async fn show(view: View, Query(way): Query<Way>) -> Response {
 
 pub(super) async fn sign_in(view: View, Form(sent): Form<Sent>) -> Response {
     let way = Way { to: sent.to };
-    // A process on the socket is known already, and has no browser that keeps a ticket.
+    // A process on the Unix socket is already authenticated, and has no browser to store a ticket.
     let Some(from) = &view.asking.from else { return Redirect::to(way.path()).into_response() };
     let given = |text: Option<String>| text.filter(|text| !text.is_empty());
     let typed = sent.name.clone().unwrap_or_default();
@@ -83,7 +83,7 @@ pub(super) async fn sign_in(view: View, Form(sent): Form<Sent>) -> Response {
     };
     match signed_in {
         Ok(signed_in) => {
-            // 303: the browser looks at the page, and sends the form no second time.
+            // 303 makes the browser follow with GET, so the form is not submitted twice.
             let mut response = Redirect::to(way.path()).into_response();
             response.headers_mut().append(SET_COOKIE, cookie(&signed_in));
             response
@@ -122,7 +122,7 @@ fn form(view: &View, way: &Way, typed: &str, why_not: Option<&NotSignedIn>) -> R
     let password = html! {
         input #password name="password" type="password" required autocomplete="current-password";
     };
-    // A recovery code has letters.
+    // Not a numeric input: recovery codes contain letters.
     let code =
         html! { input.mono #code name="code" autocomplete="one-time-code" spellcheck="false"; };
     let link = html! {
@@ -138,7 +138,7 @@ fn form(view: &View, way: &Way, typed: &str, why_not: Option<&NotSignedIn>) -> R
                 }
             }
             @match why_not {
-                // Nothing went wrong: the node has left, or joined.
+                // Not an error: the node has left or joined a cluster.
                 Some(NotSignedIn::Ticket(TicketError::Elsewhere)) => {
                     div.notice { i.g.info aria-hidden="true" {} div { p { (words.elsewhere) } } }
                 }
@@ -159,8 +159,8 @@ fn form(view: &View, way: &Way, typed: &str, why_not: Option<&NotSignedIn>) -> R
                     }
                 }
             }
-            // A node that stands alone has no users, and so no passwords. Whether a Data Center has some is
-            // not told to strangers.
+            // A standalone node has no users and thus no passwords. A cluster member always shows
+            // the form, so that it does not reveal whether users exist.
             @if !is_alone {
                 form.panel method="post" action="/sign-in" {
                     div.body.fields {

@@ -1,4 +1,4 @@
-//! The first page of a node that stands alone: it founds a Data Center, or joins one.
+//! The start page of a standalone node, with the Create Cluster and Join Cluster forms.
 
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -12,20 +12,20 @@ use super::identity;
 use super::page::{Width, amiss, answering, check, coded, field, notices, panel, short, wrong};
 use super::view::View;
 
-/// What was typed into the forms of the first page.
+/// The input of the forms on the start page.
 #[derive(Default)]
 pub(super) struct Typed<'t> {
     pub(super) name: &'t str,
     pub(super) private: bool,
     pub(super) token: &'t str,
-    /// Why the Join Information cannot be read, in the reader's language.
+    /// Why the Join Information cannot be parsed, in the user's language.
     pub(super) mistake: Option<&'t str>,
 }
 
-/// The first page, with what went wrong before.
+/// Renders the start page, with the error of the previous attempt, if any.
 pub(super) async fn show(view: &View, typed: Typed<'_>, error: Option<&ApiError>) -> Response {
     if let (Some(error), (_, Some(_))) = (error, view.agent.names()) {
-        // Meanwhile the node has become a member.
+        // The node has joined a cluster in the meantime.
         return view.failed(error);
     }
     let status = match view.ask(GetStatus {}).await {
@@ -48,7 +48,7 @@ pub(super) async fn show(view: &View, typed: Typed<'_>, error: Option<&ApiError>
                 section.panel {
                     header { h2 { (view.words().summary.needs_you) } }
                     ul.todo { (notices(&status.notices)) }
-                    // Its key was put out for good, or is that of another host.
+                    // The node's key was permanently removed, or belongs to another host.
                     @if matches!(&*status.node.state, "removed" | "refused") {
                         div.foot {
                             a.btn href=(identity::PATH) { (words.new_identity) }

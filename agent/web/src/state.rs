@@ -1,4 +1,5 @@
-//! The states of members and guests as a shape, a word and a colour; and the roll, which has one tick for each.
+//! Renders member and guest states as an icon, a label and a colour, and the status strip with one
+//! tick per member.
 
 use maud::{Markup, html};
 use peerage_api::guests::{Guest, State};
@@ -8,7 +9,8 @@ use peerage_api::text::url_encoded;
 use super::view::View;
 
 impl View {
-    /// The word for a state, in the reader's language. One of a newer version is shown as it came.
+    /// Returns the localized label of a member state. An unknown state from a newer version is
+    /// returned verbatim.
     pub(super) fn state_word<'s>(&self, state: &'s MemberState) -> &'s str {
         let words = &self.words().state;
         match state {
@@ -21,7 +23,7 @@ impl View {
         }
     }
 
-    /// The word for the state of a guest, in the reader's language.
+    /// Returns the localized label of a guest state.
     pub(super) fn guest_state_word(&self, state: State) -> &'static str {
         let words = &self.words().guests;
         match state {
@@ -35,12 +37,12 @@ impl View {
         }
     }
 
-    /// A state, with its shape.
+    /// Renders a state with its icon.
     pub(super) fn state(&self, state: &MemberState) -> Markup {
         html! { span.s.(class(state)) data-mark { (self.state_word(state)) } }
     }
 
-    /// How a member is reached.
+    /// Describes how a member is reached.
     pub(super) fn path_of(&self, member: &Member) -> String {
         let words = &self.words().state;
         match member.path.strip_prefix("via ") {
@@ -52,7 +54,7 @@ impl View {
         }
     }
 
-    /// One tick for each member, in the order of the tree: who is alive.
+    /// Renders the status strip: one tick per member, in tree order.
     pub(super) fn roll(&self) -> Markup {
         let alive = self.current().filter(|member| member.state == MemberState::Alive).count();
         let said = (self.words().state.roll)(alive, self.current().count());
@@ -66,7 +68,7 @@ impl View {
     }
 }
 
-/// The class of a state in the stylesheet. One of a newer version is shown as unknown.
+/// Returns the CSS class of a member state. A state from a newer version is styled as unknown.
 pub(super) fn class(state: &MemberState) -> &str {
     match state {
         MemberState::Other(_) => "stale",
@@ -74,7 +76,7 @@ pub(super) fn class(state: &MemberState) -> &str {
     }
 }
 
-/// The class of the state of a guest in the stylesheet.
+/// Returns the CSS class of a guest state.
 pub(super) fn guest_class(state: State) -> &'static str {
     match state {
         State::Starting | State::Stopping => "turning",
@@ -83,12 +85,12 @@ pub(super) fn guest_class(state: State) -> &'static str {
     }
 }
 
-/// The path of the page of a guest.
+/// Returns the URL path of a guest's page.
 pub(super) fn page_of_guest(guest: &Guest) -> String {
     format!("/guests/{}/{}/{}", guest.node_id, guest.engine, url_encoded(&guest.key, false))
 }
 
-/// The shape of a state, beside its word.
+/// Renders the icon of a state.
 pub(super) fn glyph(state: &MemberState) -> Markup {
     html! { i.g.(class(state)) aria-hidden="true" {} }
 }

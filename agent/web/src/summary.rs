@@ -1,4 +1,4 @@
-//! The first page of a member: what needs somebody, then how everything is.
+//! The Summary page of a cluster member: health problems first, then the overall status.
 
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
@@ -17,19 +17,19 @@ use super::start::Typed;
 use super::state::{class, glyph};
 use super::view::View;
 
-/// How many of the latest events are shown.
+/// Maximum number of recent events shown.
 const EVENTS_MAX: usize = 8;
 
-/// The first page, of a node that stands alone or of a member.
+/// Renders the front page: the start page on a standalone node, otherwise the summary.
 pub(super) async fn show(view: View) -> Response {
     if view.agent.names().1.is_none() {
         return super::start::show(&view, Typed::default(), None).await;
     }
-    // Whoever may not look at this node still sees the members that it may look at.
+    // A user who may not view this node still sees the members that they may view.
     if view.members().is_empty()
         && let Err(error) = view.ask(ListMembers {}).await
     {
-        // Whoever may look at settings alone begins there.
+        // A user who may view no nodes is sent to the first tab available to them.
         return match view.tabs().next() {
             Some(tab) => Redirect::to(tab.path()).into_response(),
             None => view.failed(&error),
@@ -56,11 +56,11 @@ pub(super) async fn show(view: View) -> Response {
     view.tab(Tab::Summary, &facts, &content).await
 }
 
-/// Whatever asks for somebody: notices of this node and of others, members that do not answer,
-/// certificates, conflicts.
+/// Renders the Health panel: notices from all nodes, unresponsive members, certificate problems and
+/// conflicts.
 fn needs(view: &View, status: Option<&Status>, certs: &Inbox) -> Markup {
     let words = &view.words().summary;
-    // The inbox tells of a certificate once, where each of its nodes has a notice.
+    // The inbox lists each certificate once, so drop the per-node notices about certificates.
     let is_news = |kind: &str| certs.count == 0 || kind != NoticeKind::Certificates.word();
     let mut told_here = status.map(|status| status.notices.clone()).unwrap_or_default();
     told_here.retain(|notice| notice.kind.as_deref().is_none_or(is_news));
@@ -69,7 +69,7 @@ fn needs(view: &View, status: Option<&Status>, certs: &Inbox) -> Markup {
         .current()
         .filter(|m| m.state != MemberState::Alive && m.maintenance.is_none())
         .collect();
-    // Whoever may not look at this node still sees what it tells the others.
+    // A user who may not read this node's status still sees the notices that it gossips.
     let told = view.current().filter(|member| !member.is_self || status.is_none());
     let told = told.flat_map(|m| m.notices.iter().map(move |told| (m, told)));
     let told: Vec<_> = told.filter(|(_, told)| is_news(&told.kind)).collect();
@@ -169,7 +169,7 @@ fn nodes(view: &View) -> Markup {
     }
 }
 
-/// The guests in numbers, as the nodes that answer say in their vitals.
+/// Renders the guest counts from the node metadata of the online nodes.
 fn guests(view: &View) -> Markup {
     let words = &view.words().guests;
     let told =
@@ -228,7 +228,7 @@ fn events(view: &View) -> Markup {
     }
 }
 
-/// An event in one line.
+/// Renders an event as one line.
 pub(super) fn happened(event: &Event) -> Markup {
     html! {
         li data-key=(event.id) {
@@ -239,7 +239,7 @@ pub(super) fn happened(event: &Event) -> Markup {
                 None => { span {} }
             }
             p {
-                // Of a document that was removed, the history is all that is left.
+                // Link to the history, which still exists if the document was removed.
                 @match event.data["path"].as_str() {
                     Some(path) => a href={ "/history/" (url_encoded(path, true)) } { (coded(&event.message)) },
                     None => (coded(&event.message)),
@@ -249,7 +249,7 @@ pub(super) fn happened(event: &Event) -> Markup {
     }
 }
 
-/// The shape of an event, by its kind.
+/// Returns the icon class for an event, by its kind.
 fn shape(event: &Event) -> &'static str {
     match &*event.kind {
         "alive" => "alive",

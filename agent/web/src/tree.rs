@@ -1,4 +1,4 @@
-//! The tree at the side of the pages: the Data Center, its nodes, and their guests.
+//! The resource tree in the sidebar: the Data Center, its nodes and their guests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,35 +11,37 @@ use super::crest::drawing;
 use super::state::{class, glyph, guest_class, page_of_guest};
 use super::view::View;
 
-/// From how many members on, runs of those that are well are folded, and only the node of the page shows its guests.
+/// Number of members above which runs of healthy members are collapsed and only the current node
+/// lists its guests.
 const FOLDED_FROM: usize = 24;
 
-/// The shortest run that is folded.
+/// Minimum length of a run that is collapsed.
 const RUN_MIN: usize = 4;
 
-/// Up to how many guests all nodes show theirs, and how many one node shows.
+/// Maximum total number of guests for which all nodes are expanded, and maximum number listed per
+/// node.
 const OPEN_MAX: usize = 100;
 const GUESTS_MAX: usize = 30;
 
-/// A part of the tree.
+/// An entry of the tree.
 enum Part<'m> {
     /// One member.
     Leaf(&'m Member),
-    /// Members that are well, side by side.
+    /// A run of adjacent healthy members.
     Run(&'m [&'m Member]),
 }
 
-/// What the tree of one page is drawn of.
+/// The data from which the tree of one page is rendered.
 struct Tree<'t> {
     view: &'t View,
     /// The id of the member that the page is about.
     current: Option<&'t str>,
-    /// The guests of the nodes that show theirs, by the id of the node.
+    /// The guests of the expanded nodes, by node id.
     open: BTreeMap<&'t str, &'t [Guest]>,
 }
 
 impl View {
-    /// The tree; `current` is the id of the member that the page is about.
+    /// Renders the tree. `current` is the id of the member that the page is about.
     pub(super) fn tree(&self, current: Option<&str>) -> Markup {
         let (words, count) = (&self.words().shell, self.current().count());
         let branches = self.branches.get_or_init(|| self.glance(current, count));
@@ -97,7 +99,7 @@ impl View {
         }
     }
 
-    /// The guests that the tree may show, as far as they are known now. No page waits for them.
+    /// Returns the cached guests for the tree. Never waits for other nodes.
     fn glance(&self, current: Option<&str>, members: usize) -> Vec<Branch> {
         let target = match current {
             _ if members <= FOLDED_FROM => Some(Target::default()),
@@ -156,7 +158,7 @@ impl Tree<'_> {
     }
 }
 
-/// The members of the tree, where runs of those that are well are folded if there are many.
+/// Splits the members into tree entries. In a large cluster, runs of healthy members are collapsed.
 fn parts<'m>(members: &'m [&'m Member], well: impl Fn(&Member) -> bool) -> Vec<Part<'m>> {
     if members.len() <= FOLDED_FROM {
         return members.iter().map(|member| Part::Leaf(member)).collect();

@@ -1,15 +1,15 @@
-//! Values of fields as people read and type them.
+//! Formats field values for display and for form inputs.
 
 use peerage_api::settings::Fields;
 use peerage_api::values;
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
 
-/// What stands for a secret.
+/// The placeholder for a secret.
 pub(super) const HIDDEN: &str = "••••••";
 
-/// The text that reads back as this value: a text without quotes, where it would not be read as something
-/// else, and JSON otherwise.
+/// Formats a value so that it parses back unchanged: a string without quotes if that is
+/// unambiguous, otherwise JSON.
 pub(super) fn text_of(value: &Value) -> String {
     let reads_back = |text: &str| {
         // A browser sends every line break as CR LF.
@@ -23,7 +23,7 @@ pub(super) fn text_of(value: &Value) -> String {
     }
 }
 
-/// The beginning of these fields in one line, of about `most` characters.
+/// Formats the fields on one line, truncated to about `max_chars` characters.
 pub(super) fn in_line(fields: &Fields, most: usize) -> String {
     let mut line = String::new();
     for (field, value) in fields {
@@ -37,7 +37,7 @@ pub(super) fn in_line(fields: &Fields, most: usize) -> String {
     line
 }
 
-/// The beginning of a text, if it is long.
+/// Truncates a string to `max_chars` characters, and appends an ellipsis if it was longer.
 pub(super) fn cut(text: &str, most: usize) -> String {
     match text.char_indices().nth(most) {
         Some((end, _)) => format!("{}…", &text[..end]),

@@ -1,4 +1,4 @@
-//! For whom a page is made, in which language and colours.
+//! The per-request context for rendering a page: caller, language and theme.
 
 use std::sync::{Arc, OnceLock};
 
@@ -20,11 +20,11 @@ use tokio::sync::OnceCell;
 use super::other_eyes;
 use super::words::{Language, Words};
 
-/// The cookies that keep what a person has chosen.
+/// The cookies that store the user's preferences.
 pub(super) const LANGUAGE: &str = "language";
 pub(super) const THEME: &str = "theme";
 
-/// The colours of the pages.
+/// The colour theme of the web UI.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Theme {
     Light,
@@ -32,7 +32,7 @@ pub(super) enum Theme {
 }
 
 impl Theme {
-    /// The word in the cookie, and in the stylesheet.
+    /// Returns the name used in the cookie and in the stylesheet.
     pub(super) fn word(self) -> &'static str {
         match self {
             Self::Light => "light",
@@ -45,22 +45,22 @@ impl Theme {
     }
 }
 
-/// Who asks for a page, and how it is to look.
+/// The context of a page request: the caller and their display preferences.
 pub(super) struct View {
     pub(super) agent: Agent,
     pub(super) asking: Asking,
-    /// Who is signed in, where the pages are shown as another user sees them.
+    /// The signed-in user, while they impersonate another one.
     pub(super) really: Option<Arc<Caller>>,
     pub(super) language: Language,
-    /// `None` is as the system has it.
+    /// `None` follows the system setting.
     pub(super) theme: Option<Theme>,
     /// The path and the query of the page.
     pub(super) here: String,
-    /// Whether the page answers a form.
+    /// Whether the page is the response to a form submission.
     pub(super) is_answer: bool,
-    /// The edition of what the page shows, from before it was made.
+    /// The revision of the displayed state, read before rendering.
     pub(super) edition: String,
-    /// The guests for the tree at the side. A page that has all of them already puts them here.
+    /// The guests for the sidebar tree. A page that has already loaded all guests stores them here.
     pub(super) branches: OnceLock<Vec<Branch>>,
     members: OnceLock<Vec<Member>>,
     status: OnceCell<Option<Status>>,
@@ -91,12 +91,12 @@ impl FromRequestParts<Agent> for View {
 }
 
 impl View {
-    /// The texts in the reader's language.
+    /// Returns the message catalog for the user's language.
     pub(super) fn words(&self) -> &'static Words {
         self.language.words()
     }
 
-    /// Asks the agent for whoever looks at the page, with the rights of this one.
+    /// Calls an API operation with the permissions of the page's user.
     pub(super) async fn ask<O>(&self, operation: O) -> Answer<Reply<O>>
     where
         O: Operation<Answer: Form>,
@@ -105,7 +105,8 @@ impl View {
         self.agent.admitted(&*self.caller_for(O::METHOD.only_looks())?, operation).await
     }
 
-    /// As [`ask`](Self::ask), for an answer that may come after the page was sent.
+    /// Like [`ask`](Self::ask), but the future does not borrow the view and may complete after the
+    /// page was sent.
     pub(super) fn asked<O>(&self, operation: O) -> impl Future<Output = Answer<Reply<O>>> + use<O>
     where
         O: Operation<Answer: Form>,
@@ -122,12 +123,12 @@ impl View {
         signed_in(&self.asking)
     }
 
-    /// What the reader may look at, of a list or a stream.
+    /// Returns the filter that selects the items of a list or stream that the user may see.
     pub(super) fn sight(&self) -> Answer<Sight> {
         Ok(Sight::new(self.agent.sign_in().rights().policy(), signed_in(&self.asking)?))
     }
 
-    /// What the reader may see of a list; nothing where it may not ask for the list.
+    /// Returns the items of a list that the user may see, or none if the request is denied.
     pub(super) async fn listed<O, T>(&self, operation: O) -> Vec<T>
     where
         T: Item + Send + 'static,
@@ -143,7 +144,7 @@ impl View {
         items
     }
 
-    /// Why the reader may not do something; `None` where it may.
+    /// Returns why the user is denied `right`, or `None` if it is allowed.
     pub(super) fn why_not(&self, right: Right<'_>) -> Option<String> {
         let policy = self.agent.sign_in().rights().policy();
         let caller = self.asking.who.as_ref().ok()?;
@@ -151,8 +152,7 @@ impl View {
         (!decision.allows()).then(|| decision.reason(&policy))
     }
 
-    /// The members that the reader may look at, in the order of the tree: by name, those that are gone
-    /// last.
+    /// Returns the members that the user may see, in tree order: by name, with former members last.
     pub(super) fn members(&self) -> &[Member] {
         self.members.get_or_init(|| {
             let caller = self.asking.who.as_ref().ok();
@@ -160,18 +160,18 @@ impl View {
         })
     }
 
-    /// How this node is doing; `None` where the reader may not look at it.
+    /// Returns the status of this node, or `None` if the user may not see it.
     pub(super) async fn status(&self) -> Option<&Status> {
         let ask = async || self.ask(GetStatus {}).await.ok();
         self.status.get_or_init(ask).await.as_ref()
     }
 
-    /// The members that belong to the Data Center.
+    /// Returns the members that have neither left nor been removed.
     pub(super) fn current(&self) -> impl Iterator<Item = &Member> + Clone {
         self.members().iter().filter(|member| !member.state.is_gone())
     }
 
-    /// The name of the Data Center; empty where there is none.
+    /// Returns the cluster name, or an empty string on a standalone node.
     pub(super) fn datacenter(&self) -> String {
         self.agent.names().1.unwrap_or_default()
     }

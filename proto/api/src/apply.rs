@@ -1,4 +1,4 @@
-//! Many documents at once: the documents of a file, written as one commit.
+//! Bulk apply: writes the documents of a file in one commit.
 
 use std::time::Duration;
 
@@ -9,26 +9,26 @@ use serde::{Deserialize, Serialize};
 use super::settings::{Document, Fields, waiting};
 use super::{Method, Operation, Span, Wait, WaitOutcome, Whole, flag};
 
-/// How large the JSON of one request may be, in bytes.
+/// Maximum size of one request's JSON, in bytes.
 pub const APPLY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Sets the fields that differ from the given ones, in all documents or in none. The fields are
-/// written as one commit, which is on disk with one sync. Each other node tells it to those who
-/// watch when all of the commit is there. Fields and documents that are not named stay as they are.
+/// Atomically sets the given fields in several documents, where they differ. The changes form one
+/// commit, persisted with a single sync. Other nodes notify their watchers only once they have the
+/// whole commit. Fields and documents that are not named are unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ApplyDocuments {
-    /// The documents, each once, in the form in which [`super::settings::ListDocuments`] tells
-    /// them. `meta`, which says who wrote each field, is ignored.
+    /// The documents, each at most once, in the format returned by
+    /// [`super::settings::ListDocuments`]. `meta`, which records who wrote each field, is ignored.
     pub documents: Vec<Document>,
-    /// Removes documents that lie at or below this path and are not named.
+    /// Removes the documents at or below this path that are not in the request.
     pub prune: Option<String>,
-    /// Whether to write nothing, and only tell what would be done.
+    /// Whether to only report the changes, without writing them.
     #[serde(deserialize_with = "flag")]
     pub dry_run: bool,
-    /// On how many nodes the commit must be before the answer.
+    /// How many nodes must have the commit before the response is sent.
     pub wait: Wait,
-    /// How long to wait for that; `None` is ten seconds.
+    /// Timeout for that wait; `None` is ten seconds.
     pub timeout: Option<Span>,
 }
 
@@ -56,26 +56,26 @@ impl Operation for ApplyDocuments {
     }
 }
 
-/// What applying would do to a document.
+/// A change to one document that a dry run has planned.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PlannedChange {
-    /// The document.
+    /// The document's path.
     pub path: String,
-    /// The fields that it would set.
+    /// The fields to be set.
     #[serde(default)]
     pub set: Fields,
-    /// The fields that it would take away.
+    /// The fields to be removed.
     #[serde(default)]
     pub unset: Vec<String>,
-    /// Whether it would take the whole document away.
+    /// Whether the whole document would be removed.
     #[serde(default)]
     pub removed: bool,
-    /// The values that these fields have now.
+    /// The current values of these fields.
     #[serde(default)]
     pub was: Fields,
 }
 
-/// What applying did, or would do.
+/// The result of a bulk apply or of its dry run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Applied {
     /// How many documents were changed or created.
@@ -86,11 +86,11 @@ pub struct Applied {
     pub removed: usize,
     /// The paths of the documents that were changed, created or removed.
     pub paths: Vec<String>,
-    /// What would be changed, where the request asked only for that.
+    /// The planned changes, for a dry run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<PlannedChange>,
-    /// Whether nothing was written, since the request asked only what would be done.
+    /// Whether this was a dry run, so that nothing was written.
     pub dry_run: bool,
-    /// On how many nodes the commit is.
+    /// How many nodes have the commit.
     pub wait: WaitOutcome,
 }

@@ -1,4 +1,4 @@
-//! Approvals of where stored secrets go.
+//! Approval of the destinations that stored secrets are sent to.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::{Item, Listed, Method, Operation, Span, Wait, Whole};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListPendingApprovals {
-    /// Lists only documents whose path begins with this text.
+    /// Lists only documents whose path begins with this prefix.
     pub prefix: String,
 }
 
@@ -33,7 +33,7 @@ impl Operation for ListPendingApprovals {
 pub struct PendingApproval {
     /// The document.
     pub path: String,
-    /// The secrets that are withheld, in words.
+    /// Descriptions of the withheld secrets.
     pub secrets: Vec<String>,
     /// The fields that decide where the secrets would go.
     pub destination: Fields,
@@ -47,7 +47,8 @@ impl Item for PendingApproval {
     }
 }
 
-/// Approves the destination of the secrets of a document. It also takes `secrets.audit` for them.
+/// Approves the destination of a document's secrets. Also requires `secrets.audit` on those
+/// secrets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ApproveDestination {
@@ -56,9 +57,9 @@ pub struct ApproveDestination {
     pub path: String,
     /// Approves only if the document still has this `etag`.
     pub if_match: Option<String>,
-    /// On how many nodes the approval must be before the answer.
+    /// How many nodes must have the approval before the response is sent.
     pub wait: Wait,
-    /// How long to wait for that; `None` is ten seconds.
+    /// Timeout for that wait; `None` is ten seconds.
     pub timeout: Option<Span>,
 }
 

@@ -1,7 +1,8 @@
-//! Backups: all that a node holds of its Data Center, in one file, and a new Data Center made of one.
+//! Backup and restore: saves a node's copy of the cluster state to one file, and creates a new
+//! cluster from such a file.
 //!
-//! A backup can be larger than the body of a request. So its beginning is sent ahead in parts, and its
-//! last part comes with the request that restores it.
+//! A backup can exceed the request size limit, so it is uploaded in parts. The last part is sent
+//! with the restore request.
 
 use std::time::Duration;
 
@@ -11,19 +12,19 @@ use serde::{Deserialize, Serialize};
 
 use super::{Method, Named, Operation, Raw, Whole, flag};
 
-/// How many bytes of a backup one request carries at most. In Base64 they take a third more.
+/// Maximum number of backup bytes per request, before Base64 encoding adds a third.
 pub const PART_BYTES_MAX: usize = 1024 * 1024;
 
-/// How long writing a backup, or a whole Data Center, to the disk may take.
+/// Timeout for writing a backup, or a whole restored cluster, to disk.
 const COPYING_MAX: Duration = Duration::from_secs(300);
 
-/// Makes a backup of the Data Center, as this node knows it: the settings with their history, the
-/// members, and who may do what. The answer is the file.
+/// Creates a backup of the cluster as this node knows it: the settings with their history, the
+/// members and the permissions. The response body is the backup file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct MakeBackup {
-    /// Whether the file also holds this node's own private keys, by which a host becomes this node
-    /// again. Only root of the host gets them, on its socket.
+    /// Whether to include this node's private keys, which restore its identity on a host. Only root
+    /// on the local socket may request them.
     #[serde(deserialize_with = "flag")]
     pub with_identity: bool,
 }
@@ -32,7 +33,7 @@ impl Operation for MakeBackup {
     type Answer = Raw;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "backup";
-    // The file says everything, the hashes of passwords too.
+    // The file contains everything, including password hashes.
     const VERB: Verb = Verb::modify(Area::Access);
 
     fn resource(&self) -> Resource<'_> {
@@ -44,12 +45,12 @@ impl Operation for MakeBackup {
     }
 }
 
-/// Sends a part of a backup ahead of [`Restore`], which brings the last part. A backup of up to 1 MiB
-/// needs none.
+/// Uploads a part of a backup before [`Restore`], which carries the last part. Not needed for a
+/// backup of up to 1 MiB.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SendBackup {
-    /// How many bytes of the backup were sent before; 0 begins anew.
+    /// The offset of this part, in bytes; 0 starts a new upload.
     pub at: u64,
     /// The part, at most 1 MiB, in Base64.
     pub part: String,
@@ -66,25 +67,25 @@ impl Operation for SendBackup {
     }
 }
 
-/// How much of a backup has arrived.
+/// The progress of a backup upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupSent {
-    /// How many bytes of the backup are here.
+    /// The number of bytes received so far.
     pub bytes: u64,
 }
 
-/// Founds a new Data Center on this node, which must be standalone, with what a backup holds: its
-/// settings, users, groups, roles and grants. They are written anew, all or nothing. Members and
-/// invitations are not taken over.
+/// Creates a new cluster on this node from a backup. The node must be standalone. The settings,
+/// users, groups, roles and grants are rewritten atomically; members and invitations are not
+/// restored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Restore {
     /// The last part of the backup, at most 1 MiB, in Base64.
     pub part: String,
-    /// How many bytes of the backup [`SendBackup`] has brought before.
+    /// The number of bytes already uploaded with [`SendBackup`].
     #[serde(default)]
     pub at: u64,
-    /// The name of the new Data Center; `None` for that of the old one.
+    /// The name of the new cluster; `None` keeps the old name.
     #[serde(default)]
     pub name: Option<String>,
 }
@@ -104,67 +105,68 @@ impl Operation for Restore {
     }
 }
 
-/// A Data Center that has been founded with what a backup held.
+/// A cluster created from a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Restored {
-    /// The new Data Center.
+    /// The new cluster.
     pub datacenter: Named,
     /// This node, its first member.
     pub node: Named,
-    /// What the backup holds.
+    /// A summary of the backup.
     pub backup: BackupContents,
-    /// What was not taken over beside members, invitations and tokens, and why, in words.
+    /// Messages about what else was not restored, besides members, invitations and tokens, and why.
     pub left_out: Vec<String>,
-    /// The folder on this host that keeps the backup. The old history can be read there.
+    /// The directory on this host in which the backup is kept. The old history can be read there.
     pub history: String,
 }
 
-/// What a backup holds.
+/// A summary of a backup's contents.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupContents {
-    /// The Data Center's name.
+    /// The cluster's name.
     pub datacenter: String,
-    /// Its id.
+    /// The cluster's id.
     pub datacenter_id: String,
-    /// The node that made it, by its name in the Data Center.
+    /// The name of the node that created the backup.
     pub node: String,
     /// The id of that node.
     pub node_id: String,
-    /// When it was made, as RFC 3339; `None` of what a node kept when it left or was removed.
+    /// When the backup was created, as RFC 3339; `None` for data that a node archived when it left
+    /// or was removed.
     pub made: Option<String>,
     /// Whether it holds the private keys of that node.
     pub identity: bool,
     /// The names of the members.
     pub members: Vec<String>,
-    /// The ids of the invitations that nobody had revoked.
+    /// The ids of the invitations that were not revoked.
     pub invitations: Vec<String>,
     /// The names of the users.
     pub users: Vec<String>,
     /// The names of the groups.
     pub groups: Vec<String>,
-    /// The names of the roles that the Data Center had made for itself.
+    /// The names of the custom roles.
     pub roles: Vec<String>,
-    /// How many grants there are.
+    /// The number of grants.
     pub grants: u64,
-    /// The names of the tokens of programs.
+    /// The names of the API tokens.
     pub tokens: Vec<String>,
-    /// How many documents the settings have.
+    /// The number of settings documents.
     pub documents: u64,
-    /// How many changes are kept, with those of the history and of the Data Center's own records.
+    /// The number of stored changes, including the history and the cluster's internal records.
     pub changes: u64,
     /// The size of the file, in bytes.
     pub bytes: u64,
-    /// What of it cannot be read, of data that a node put aside damaged.
+    /// The unreadable part, if this is damaged data that a node archived.
     pub damage: Option<String>,
 }
 
-/// A host that has become a node again, out of that node's backup.
+/// The result of restoring a node's identity from its backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BroughtBack {
-    /// What the backup holds.
+    /// A summary of the backup.
     pub backup: BackupContents,
-    /// The id of the node that the host was before; `None` where it was none.
+    /// The host's previous node id; `None` if it had none.
     pub was: Option<String>,
-    /// The folder on this host that keeps what it had before; `None` where it had nothing.
+    /// The directory in which the host's previous data is archived; `None` if it had none.
     pub kept: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! What one node did: listed by the node that signed it, and taken back.
+//! The per-node audit log: lists and reverts the changes that one node has signed.
 
 use std::time::Duration;
 
@@ -9,15 +9,15 @@ use serde::{Deserialize, Serialize};
 use super::settings::{WrittenChange, waiting};
 use super::{Item, Listed, Method, Named, Operation, Since, Span, Wait, WaitOutcome, Whole, flag};
 
-/// Lists what a node has signed, the newest first: the settings that it wrote, the members that it
-/// let in or removed, its invitations, and what it changed of the rights. It does not matter who
-/// the node says had asked for it.
+/// Lists the changes that a node has signed, newest first: settings writes, member admissions and
+/// removals, invitations, and permission changes. Entries are selected by signer, regardless of
+/// which user the node claims requested them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListDeeds {
-    /// The node: its name, its id, or the beginning of its id. It may have been removed.
+    /// The node's name, id or id prefix. It may be a removed node.
     pub node: String,
-    /// From when on.
+    /// The start of the time range.
     pub since: Since,
     /// Only the settings at or below this path.
     #[schemars(example = "storage/nas1")]
@@ -35,15 +35,15 @@ impl Operation for ListDeeds {
     }
 }
 
-/// What a deed is about.
+/// The category of an audit log entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DeedKind {
-    /// A document of the settings.
+    /// A settings document.
     Settings,
-    /// A member, an invitation, or the Data Center itself.
+    /// A member, an invitation, or the cluster itself.
     Members,
-    /// Who may do what; or something that this version does not know.
+    /// Access control, or a category unknown to this version.
     #[default]
     #[serde(other)]
     Access,
@@ -53,23 +53,24 @@ pub enum DeedKind {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Deed {
-    /// What it is about.
+    /// The entry's category.
     pub kind: DeedKind,
-    /// When it was written by the clock of that node, as RFC 3339.
+    /// When the change was written, by that node's clock, as RFC 3339.
     pub at: String,
-    /// Who had asked for it, as that node says; `made-up key ID` where a key signed it that no member let in.
+    /// Who requested the change, according to that node; `made-up key ID` if it is signed by a key
+    /// that no member admitted.
     pub actor: String,
-    /// The document that it changed; empty where it changed no settings.
+    /// The changed document; empty if this is not a settings change.
     pub path: String,
-    /// Its stamp.
+    /// The change's stamp.
     pub stamp: String,
-    /// What it wrote there.
+    /// What was written to the document.
     pub change: WrittenChange,
-    /// What it did, in words, where it changed no settings.
+    /// A description of the change, if it is not a settings change.
     pub message: String,
-    /// Whether any part of it still holds.
+    /// Whether any part of the change is still in effect.
     pub current: bool,
-    /// The command that takes it back, where there is one for it alone.
+    /// The command that reverts just this change, if there is one.
     pub command: Option<String>,
 }
 
@@ -83,28 +84,28 @@ impl Item for Deed {
     }
 }
 
-/// Takes back what a node wrote to the settings, and revokes the invitations that it made.
+/// Reverts a node's writes to the settings, and revokes the invitations that it created.
 ///
-/// Each field that still shows what the node wrote gets the value that it had before. What others
-/// wrote since then stays. Members that the node let in also stay, and are named.
+/// Each field that still has the node's value is reset to its previous value. Later writes by
+/// others are kept. Members that the node admitted are also kept, and are listed in the response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevertDeeds {
-    /// The node: its name, its id, or the beginning of its id. It may have been removed.
+    /// The node's name, id or id prefix. It may be a removed node.
     pub node: String,
-    /// From when on.
+    /// The start of the time range.
     pub since: Since,
     /// Only the settings at or below this path, and no invitations.
     #[serde(default)]
     #[schemars(example = "storage/nas1")]
     pub path: Option<String>,
-    /// Whether to write nothing, and only tell what would be done.
+    /// Whether to only report the changes, without writing them.
     #[serde(default, deserialize_with = "flag")]
     pub dry_run: bool,
-    /// On how many nodes it must be before the answer.
+    /// How many nodes must have the revert before the response is sent.
     #[serde(default)]
     pub wait: Wait,
-    /// How long to wait for that; `None` is ten seconds.
+    /// Timeout for that wait; `None` is ten seconds.
     #[serde(default)]
     pub timeout: Option<Span>,
 }
@@ -118,7 +119,7 @@ impl Operation for RevertDeeds {
     const IS_ON_ITS_WAY: Option<fn(&TakenBack) -> bool> =
         Some(|taken| !taken.wait.met && !taken.dry_run);
 
-    /// The right is checked on each document that is written.
+    /// The privilege is checked on each document that is written.
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
     }
@@ -132,41 +133,40 @@ impl Operation for RevertDeeds {
     }
 }
 
-/// What was taken back, or would be.
+/// The result of reverting a node's changes, or of a dry run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TakenBack {
-    /// The node that had written it.
+    /// The node whose changes are reverted.
     pub node: Named,
     /// The documents that are changed.
     pub documents: Vec<DocumentBack>,
-    /// The fields that still show what the node wrote, since their earlier values are not kept any
-    /// more.
+    /// The fields that keep the node's value, because their previous values are no longer stored.
     pub lost: Vec<LostField>,
     /// The ids of the open invitations that are revoked.
     pub invites: Vec<String>,
-    /// The names of the members that the node let in, and that still belong.
+    /// The names of the current members that the node admitted.
     pub members: Vec<String>,
-    /// How many commits it took. A commit holds 16,384 documents at most.
+    /// The number of commits needed. A commit holds at most 16,384 documents.
     pub commits: usize,
-    /// Whether nothing was written, since the request asked only what would be done.
+    /// Whether this was a dry run, so that nothing was written.
     pub dry_run: bool,
-    /// On how many nodes it is.
+    /// How many nodes have the revert.
     pub wait: WaitOutcome,
 }
 
-/// A document of which something is taken back.
+/// The reverted fields of one document.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct DocumentBack {
-    /// Where it is.
+    /// The document's path.
     pub path: String,
-    /// The fields that get an earlier value back.
+    /// The fields that are reset to an earlier value.
     pub set: Vec<String>,
-    /// The fields that go, since nobody else had set them.
+    /// The fields that are removed, because no other node had set them.
     pub unset: Vec<String>,
 }
 
-/// A field whose earlier value is not kept any more.
+/// A field whose earlier value is no longer stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LostField {
     /// The document.

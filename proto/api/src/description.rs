@@ -1,7 +1,7 @@
-//! The operations in words and schemas, for people and for programs.
+//! Descriptions and JSON Schemas of all API operations, for documentation and OpenAPI.
 //!
-//! All of it is read off the types by which an agent is asked, and off their doc comments. So a
-//! description cannot differ from what the agent takes and answers.
+//! They are derived from the request types and their doc comments, so they cannot drift from what
+//! the agent accepts and returns.
 
 use peerage_model::access::Verb;
 use schemars::SchemaGenerator;
@@ -13,57 +13,58 @@ use super::{
     ApiError, ErrorCode, IF_MATCH, Kind, Method, Operation, Outline, Place, ROOT, Shape, operations,
 };
 
-/// Where the schemas of answers refer to each other, in an OpenAPI document.
+/// The location of shared response schemas in an OpenAPI document.
 const SCHEMAS: &str = "/components/schemas";
 
-/// All operations, with the schemas that their answers refer to.
+/// All operations, with the schemas that their responses refer to.
 #[derive(Debug)]
 pub struct Descriptions {
     /// The operations, in the order of their table.
     pub operations: Vec<Description>,
-    /// The schemas of the types in the answers, by name.
+    /// The schemas of the response types, by name.
     pub schemas: Map<String, Value>,
 }
 
-/// One operation.
+/// The description of one operation.
 #[derive(Debug)]
 pub struct Description {
-    /// Its name, such as `ListMembers`.
+    /// The operation's name, such as `ListMembers`.
     pub name: String,
-    /// Its method.
+    /// The HTTP method.
     pub method: Method,
-    /// Its path from the root, with `{field}` for each field in it.
+    /// The absolute path, with `{field}` for each path parameter.
     pub path: String,
     /// The verb that the caller must have.
     pub verb: Verb,
-    /// What it does, in one sentence.
+    /// A one-sentence summary.
     pub summary: String,
-    /// What it does, in full.
+    /// The full description.
     pub text: String,
-    /// What it takes: first what stands in the URL, last what stands in the body.
+    /// The request fields: URL parameters first, body fields last.
     pub fields: Vec<Field>,
-    /// How it answers.
+    /// The kind of response.
     pub kind: Kind,
-    /// The schema of what it answers; of a stream, that of one item.
+    /// The schema of the response; for a stream, of one item.
     pub output: Value,
-    /// Whether its answer may be that the change is still on its way to other nodes (HTTP 202).
+    /// Whether the response may be HTTP 202, meaning that the change has not yet reached the other
+    /// nodes.
     pub may_be_on_its_way: bool,
-    /// Whether its answer has a stamp (HTTP header `ETag`).
+    /// Whether the response has a stamp (HTTP header `ETag`).
     pub has_stamp: bool,
 }
 
 /// A field of a request.
 #[derive(Debug)]
 pub struct Field {
-    /// Its name.
+    /// The field's name.
     pub name: String,
-    /// Where it travels.
+    /// The field's location in the request.
     pub place: Place,
-    /// Whether it must be given.
+    /// Whether the field is required.
     pub is_required: bool,
-    /// What it is for.
+    /// The field's description.
     pub text: String,
-    /// Its schema, without the text.
+    /// The field's schema, without the description.
     pub schema: Value,
 }
 
@@ -82,7 +83,7 @@ impl Descriptions {
             ($($operation:ty),*) => { $(described.push(Description::of::<$operation>(&mut schemas));)* };
         }
         operations!(each);
-        // What every operation may answer, and what every stream may tell.
+        // Any operation may return an error, and any stream may report a gap.
         schemas.subschema_for::<ApiError>();
         schemas.subschema_for::<Gap>();
         let mut schemas = schemas.take_definitions(true);
@@ -116,14 +117,14 @@ impl Description {
         }
     }
 
-    /// The kinds of failure that an agent may answer with.
+    /// Returns the error codes that the agent may return for this operation.
     pub fn errors(&self) -> Vec<ErrorCode> {
         let is_conditional = self.fields.iter().any(|field| field.name == IF_MATCH);
         let may = |code: &ErrorCode| match code {
             ErrorCode::Changed => is_conditional,
             ErrorCode::TooLarge => self.method.has_body(),
             ErrorCode::Full | ErrorCode::NeedsForce => !self.method.only_looks(),
-            // It is answered to another method than the operation's.
+            // Only returned for requests with a method other than this operation's.
             ErrorCode::MethodNotAllowed => false,
             _ => true,
         };
@@ -131,7 +132,7 @@ impl Description {
     }
 }
 
-/// The schema of an operation's fields, with all that they are made of in it.
+/// Returns the schema of an operation's request, with all subschemas inlined.
 fn taken<O: Operation>() -> Value {
     let settings = SchemaSettings::draft2020_12().with(|settings| {
         settings.inline_subschemas = true;
@@ -142,7 +143,7 @@ fn taken<O: Operation>() -> Value {
     schema
 }
 
-/// The fields in the schema of a request, in the order of their places.
+/// Extracts the fields from a request schema, sorted by location.
 fn fields(request: &Value, place: fn(&str) -> Place) -> Vec<Field> {
     let required = request["required"].as_array().map(Vec::as_slice).unwrap_or_default();
     let properties = request["properties"].as_object().into_iter().flatten();
@@ -167,8 +168,8 @@ fn fields(request: &Value, place: fn(&str) -> Place) -> Vec<Field> {
     fields
 }
 
-/// Takes `null` out of the schema of a field in the URL or in a header, where a value that is not
-/// given is left out.
+/// Removes `null` from the schema of a URL or header field, since an absent value is simply omitted
+/// there.
 fn given(schema: &mut Map<String, Value>) {
     if schema.get("default").is_some_and(Value::is_null) {
         schema.remove("default");
@@ -195,7 +196,7 @@ fn first_sentence(text: &str) -> &str {
     text.find(". ").map_or(text, |end| &text[..=end])
 }
 
-/// Makes the doc comments in a schema readable for whoever does not read Rust.
+/// Rewrites all descriptions in a schema to remove Rust-specific syntax.
 fn in_plain_words(schema: &mut Value) {
     match schema {
         Value::Object(members) => {
@@ -209,8 +210,8 @@ fn in_plain_words(schema: &mut Value) {
     }
 }
 
-/// A doc comment without links to other types, and with the line breaks of its paragraphs alone.
-/// What is `None` in Rust is `null` in JSON.
+/// Converts a doc comment to plain text: removes intra-doc links, joins wrapped lines, and replaces
+/// `None` with `null`.
 fn plain(comment: &str) -> String {
     let paragraphs = comment.split("\n\n").map(|paragraph| paragraph.replace('\n', " "));
     let text = paragraphs.collect::<Vec<_>>().join("\n\n").replace("`None`", "`null`");
@@ -221,7 +222,7 @@ fn plain(comment: &str) -> String {
         plain.push_str(before);
         let name = name.rsplit("::").next().unwrap_or(name);
         plain.push_str(&format!("`{name}`"));
-        // The target of the link, where it is written out.
+        // Skip an explicit link target.
         let target = after.strip_prefix('(').and_then(|target| target.split_once(')'));
         rest = target.map_or(after, |(_, after)| after);
     }

@@ -1,4 +1,4 @@
-//! What settings bring about: whether a document has reached the programs of each node.
+//! Apply status: whether a settings document has taken effect on each node.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use super::{Item, Listed, Method, Operation, Whole};
 
-/// Asks each node whether it holds a document, and whether its programs get it. A member that does not answer
-/// within two seconds has a row that says so.
+/// Queries each node for whether it has a document and whether it has applied it. A member that
+/// does not respond within two seconds is listed as such.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListEffects {
@@ -31,19 +31,19 @@ impl Operation for ListEffects {
     }
 }
 
-/// What has become of a document on one node.
+/// The apply status of a document on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Effect {
     /// The name of the node.
     pub name: String,
-    /// Its id, in full.
+    /// The node's full id.
     pub id: String,
-    /// Whether the node answered. Where it did not, the rest is not known.
+    /// Whether the node responded. If not, the remaining fields are unknown.
     pub answered: bool,
-    /// The stamp of the latest change of the document that the node holds, which may have removed it; `None`
-    /// where it knows of none.
+    /// The stamp of the document's latest change on the node, which may be a removal; `None` if the
+    /// node knows of none.
     pub stamp: Option<String>,
-    /// What gives the document to programs there; empty where nothing does.
+    /// The consumers of the document on the node; empty if there are none.
     pub uses: Vec<Use>,
 }
 
@@ -53,29 +53,30 @@ impl Item for Effect {
     }
 }
 
-/// One way in which programs of a node get a document.
+/// One consumer that passes a document on to programs on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Use {
-    /// What gives it to them: `mirror`, the path of a hook, a template, a storage or a target, or a word of a newer version.
+    /// The consumer: `mirror`, the path of a hook, template, storage or target, or a value from a
+    /// newer version.
     pub by: String,
-    /// Where they find it: a file, for the mirror without the ending that tells its form; or the command that is
-    /// told of it.
+    /// The output: a file (for the mirror, without its format extension), or the command that is
+    /// notified.
     pub at: String,
-    /// The stamp of the document as they get it; `None` where they get none.
+    /// The stamp of the applied version of the document; `None` if none is applied.
     pub stamp: Option<String>,
-    /// Why they do not get what the node holds.
+    /// Why the node's current version is not applied.
     pub why: Option<String>,
 }
 
 impl Effect {
-    /// Whether programs get what the node holds, wherever something gives it to them.
+    /// Returns whether every consumer has applied the node's current version.
     pub fn is_in_force(&self) -> bool {
         self.uses.iter().all(|one| one.why.is_none() && one.stamp == self.stamp)
     }
 }
 
-/// Sends a test notification, or the metrics, from this node to a target now. It fails with the reason where the
-/// target does not take it.
+/// Sends a test notification, or the metrics, from this node to a target now. Fails with the reason
+/// if the target does not accept it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct TestTarget {
@@ -85,10 +86,11 @@ pub struct TestTarget {
 }
 
 impl TestTarget {
-    /// How long a target may take. A sender of notifications gives up before the next node takes over.
+    /// Timeout for sending to a target. It is shorter than the failover to the next notification
+    /// sender.
     pub const PATIENCE: Duration = Duration::from_secs(20);
 
-    /// Whether a document of this path and type is a target.
+    /// Returns whether a document with this path and type is a target.
     pub fn fits(path: &str, of_type: Option<&Value>) -> bool {
         let is_below =
             [metrics::SECTION, notify::SECTION].iter().any(|section| path.starts_with(section));
@@ -111,7 +113,7 @@ impl Operation for TestTarget {
     }
 }
 
-/// A test that was sent without an error. A target that takes UDP does not confirm anything.
+/// A test that was sent without an error. UDP targets do not confirm receipt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Tested {
     /// The target.

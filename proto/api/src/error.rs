@@ -1,27 +1,27 @@
-//! The one form of every failure that a client sees, with its HTTP status and its exit code.
+//! The API's error type, with the HTTP status and exit code of each error.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Why something was not done: what happened, and what to do about it.
+/// An API error: what happened, and what to do about it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
 #[error("{message}")]
 pub struct ApiError {
-    /// The kind of failure, for programs.
+    /// The machine-readable error code.
     pub code: ErrorCode,
     /// What happened, in one sentence.
     pub message: String,
-    /// What to do about it, where something can be done.
+    /// What to do about it, if anything can be done.
     pub hint: Option<String>,
 }
 
 impl ApiError {
-    /// A failure of this kind.
+    /// Creates an error without a hint.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), hint: None }
     }
 
-    /// Adds what to do about it.
+    /// Adds a hint on what to do about the error.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
@@ -29,55 +29,56 @@ impl ApiError {
     }
 }
 
-/// The kinds of failure. A client takes one that it does not know as [`ErrorCode::Unknown`].
+/// Error codes. Clients treat an unrecognized code as [`ErrorCode::Unknown`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorCode {
-    /// The request cannot be understood; nothing was tried.
+    /// The request is malformed; nothing was attempted.
     BadRequest,
-    /// The agent does not know who asks: the caller has to sign in, or to show a token.
+    /// The caller is not authenticated, and must sign in or present a token.
     Unauthenticated,
-    /// The caller does not have the right.
+    /// The caller lacks the required privilege.
     Forbidden,
-    /// What the request names does not exist.
+    /// The requested resource does not exist.
     NotFound,
     /// The path exists, but not with this method.
     MethodNotAllowed,
-    /// A rule forbids it: a name is taken, an invitation has expired, the node is standalone.
+    /// The current state does not allow it: for example a name is taken, an invitation has expired,
+    /// or the node is standalone.
     Refused,
-    /// A rule forbids it unless the caller insists (`force`) or agrees (`agree`). The message says what would be lost,
-    /// or what is to be agreed to.
+    /// The request needs `force` or `agree`. The message says what would be lost, or what must be
+    /// agreed to.
     NeedsForce,
-    /// The document changed since the caller looked (`If-Match`).
+    /// The document has changed since the caller read it (`If-Match`).
     Changed,
-    /// The request is larger than a bound allows.
+    /// The request exceeds a size limit.
     TooLarge,
-    /// There is no room left for what is to be written; the message says what takes the room.
+    /// The write would exceed the quota. The message says what uses the space.
     Full,
-    /// It was tried and did not work, for a reason outside this agent.
+    /// The operation failed for a reason outside this agent.
     Failed,
-    /// The node that was to be asked through this one does not answer. The message says when it was
-    /// heard last.
+    /// The node that the request was forwarded to does not respond. The message says when it was
+    /// last seen.
     NodeUnreachable,
-    /// The agent is at its limit, or is stopping. The same request may succeed later.
+    /// The agent is overloaded or shutting down. The same request may succeed later.
     Busy,
-    /// A fault of this agent.
+    /// An internal error of this agent.
     Internal,
-    /// Told by a client, never by an agent: the agent cannot be reached.
+    /// Client-side only: the agent cannot be reached.
     #[schemars(skip)]
     Unreachable,
-    /// Told by a client, never by an agent: the write is done on this node, but has not reached the
-    /// other nodes in time.
+    /// Client-side only: the write is committed on this node, but did not reach the other nodes in
+    /// time.
     #[schemars(skip)]
     NotReached,
-    /// A kind that only a newer version knows.
+    /// A code introduced by a newer version.
     #[serde(other)]
     #[schemars(skip)]
     Unknown,
 }
 
 impl ErrorCode {
-    /// The kinds that an agent tells, by their HTTP status.
+    /// The codes that an agent can return, sorted by HTTP status.
     pub const OF_AGENTS: [Self; 14] = [
         Self::BadRequest,
         Self::Unauthenticated,
@@ -95,7 +96,7 @@ impl ErrorCode {
         Self::Full,
     ];
 
-    /// The HTTP status.
+    /// Returns the HTTP status code.
     pub const fn http_status(self) -> u16 {
         match self {
             Self::BadRequest => 400,
@@ -114,7 +115,7 @@ impl ErrorCode {
         }
     }
 
-    /// How a command ends with this failure.
+    /// Returns the CLI exit code for this error.
     pub const fn exit(self) -> Exit {
         match self {
             Self::BadRequest | Self::MethodNotAllowed => Exit::Usage,
@@ -133,22 +134,22 @@ impl ErrorCode {
     }
 }
 
-/// How a command ends. Scripts rely on these numbers.
+/// CLI exit codes. Scripts rely on these numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
-    /// The command did what it was asked.
+    /// The command succeeded.
     Done = 0,
     /// The command was tried and failed.
     Failed = 1,
-    /// The command line or the request makes no sense.
+    /// The command line or the request is invalid.
     Usage = 2,
-    /// What the command names does not exist: a document, a node, a user.
+    /// The named document, node, user or other resource does not exist.
     NotFound = 3,
-    /// The caller lacks the right, or a rule forbids it.
+    /// The caller lacks the privilege, or the request is not allowed.
     Refused = 4,
-    /// No agent answers on the socket, or the node that was to be asked through it does not.
+    /// No agent responds on the socket, or the node that the request was forwarded to does not.
     Unreachable = 5,
-    /// The write is done on this node, but has not reached the nodes that `--wait` asked for in
+    /// The write is committed on this node, but did not reach the nodes required by `--wait` in
     /// time.
     NotReached = 6,
 }

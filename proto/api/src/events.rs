@@ -1,10 +1,9 @@
-//! Streams of events and of changes: each item is told once, as it happens, in the order of this
-//! node.
+//! Event and change streams. Each item is sent once, as it happens, in this node's order.
 //!
-//! A stream tells its place as it goes on (the `id:` of its events), with an item or without. A
-//! client whose stream broke gives the last place back, and the stream goes on after it. Where an
-//! agent no longer has all items for a reader, since the reader is slow or the agent was restarted,
-//! the stream tells a [`Gap`] as an item, so that nothing is skipped silently.
+//! A stream periodically sends its cursor (the `id:` of its events), with or without an item. After
+//! a disconnect, a client passes the last cursor to resume from there. If the agent no longer has
+//! all items, because the reader is slow or the agent restarted, the stream sends a [`Gap`], so
+//! nothing is skipped silently.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -19,19 +18,19 @@ use serde_json::Value;
 use super::settings::Fields;
 use super::{Item, Method, Operation, Span, Streamed, count, flag};
 
-/// How often a stream without news tells that its agent is alive.
+/// Interval between keep-alives on an idle stream.
 pub const HEARTBEAT: Duration = Duration::from_secs(5);
 
-/// What a stream tells next: an item, or a gap for items that this reader does not get.
+/// A stream entry: an item, or a gap in place of missed items.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Told<T> {
-    /// An item, in JSON as it is.
+    /// An item, serialized as itself.
     Item(T),
-    /// A gap, in JSON `{"gap": {...}}`. No item has a member of that name.
+    /// A gap, serialized as `{"gap": {...}}`. No item has a field of that name.
     Gap(Gap),
 }
 
-/// The JSON member that only a gap has.
+/// The JSON key that identifies a gap.
 const GAP: &str = "gap";
 
 impl<T: Serialize> Serialize for Told<T> {
@@ -58,22 +57,22 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for Told<T> {
     }
 }
 
-/// A gap in a stream: items that its reader does not get.
+/// A gap in a stream: items that the reader has missed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Gap {
-    /// How many items are missing, counted over all documents or kinds; `None` where this is not
-    /// known, since the agent that counted them has ended.
+    /// The number of missed items, across all documents or kinds; `None` if unknown because the
+    /// agent that counted them has exited.
     pub missed: Option<u64>,
-    /// The place after which items are missing.
+    /// The cursor after which items are missing.
     pub from: String,
-    /// The place after which the stream goes on.
+    /// The cursor after which the stream resumes.
     pub to: String,
     /// Why they are missing, in one sentence.
     pub message: String,
 }
 
 impl Gap {
-    /// The gap of a reader that took the items more slowly than they came.
+    /// Creates the gap for a reader that fell behind.
     pub fn of_slow_reader(missed: u64, from: String, to: String) -> Self {
         let message = format!(
             "{missed} {} missed here: they came faster than this reader took them",
@@ -82,7 +81,7 @@ impl Gap {
         Self { missed: Some(missed), from, to, message }
     }
 
-    /// The gap between two runs of an agent, or after a place that another agent gave.
+    /// Creates the gap for a cursor from a previous run of the agent, or from another agent.
     pub fn of_another_run(from: String, to: String) -> Self {
         let message = format!(
             "what came after {from} is not known: the agent was started anew since, or {from} is of \
@@ -92,25 +91,24 @@ impl Gap {
     }
 }
 
-/// Tells what happened on this node and in the Data Center.
+/// Streams the events of this node and the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct FollowEvents {
-    /// Whether to go on with what happens next; if not, the stream ends with what is known.
+    /// Whether to keep streaming new events. Otherwise the stream ends after the buffered ones.
     #[serde(deserialize_with = "flag")]
     pub follow: bool,
-    /// Tells only events after this one. Without it, the stream begins with all events that the
-    /// agent still has.
+    /// Resumes after this event. Without it, the stream starts with all buffered events.
     pub last_event_id: Option<String>,
-    /// After how long the stream ends by itself; `None` for never.
+    /// How long the stream stays open; `None` for no limit.
     #[serde(rename = "for")]
     pub lasts: Option<Span>,
-    /// After how many items the stream ends by itself; `None` for never.
+    /// The number of items after which the stream ends; `None` for no limit.
     #[serde(deserialize_with = "count")]
     pub limit: Option<NonZeroU32>,
 }
 
-/// By default the stream goes on with what happens next.
+/// Follows new events by default.
 impl Default for FollowEvents {
     fn default() -> Self {
         Self { follow: true, last_event_id: None, lasts: None, limit: None }
@@ -128,26 +126,27 @@ impl Operation for FollowEvents {
     }
 }
 
-/// Something that happened.
+/// An event.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Event {
-    /// Its place in the order of this node.
+    /// The event's cursor on this node.
     pub id: String,
-    /// When this node noticed it, as RFC 3339.
+    /// When this node observed the event, as RFC 3339.
     pub at: String,
-    /// The kind of event, in a word.
+    /// The kind of event.
     pub kind: String,
     /// The name of the node that the event is about.
     pub node: Option<String>,
     /// What happened, in one sentence.
     pub message: String,
-    /// Particulars, by kind.
+    /// Details, depending on the kind.
     #[serde(default)]
     pub data: Value,
 }
 
 impl Item for Event {
-    /// An event about users, a document, a certificate or a guest is for those who may look at these.
+    /// An event about users, a document, a certificate or a guest requires the privilege to view
+    /// that resource.
     fn right(&self) -> Option<Right<'_>> {
         let document = self.data.get("path").and_then(Value::as_str);
         let text = |name: &str| self.data.get(name).and_then(Value::as_str);
@@ -165,7 +164,7 @@ impl Item for Event {
                 Verb::audit(Area::Cert).on(Resource::Cert(text("name").unwrap_or_default()))
             }
             _ => {
-                // The name is that of the time of the event; the id stays.
+                // Prefer the id: the node may have been renamed since the event.
                 let id = self.data.get("id").and_then(Value::as_str);
                 let node = id.or(self.node.as_deref());
                 Verb::audit(Area::Events).on(node.map_or(Resource::Root, Resource::Node))
@@ -174,19 +173,19 @@ impl Item for Event {
     }
 }
 
-/// Tells of each change of the settings, from now on or after `last_event_id`.
+/// Streams settings changes, from now on or after `last_event_id`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct WatchSettings {
-    /// Tells only documents whose path begins with this text, letter by letter: `g` for `g1` and
-    /// `gateway/lan`, `storage/` for all below storage.
+    /// Includes only documents whose path starts with this string: `g` matches `g1` and
+    /// `gateway/lan`, and `storage/` everything under storage.
     pub prefix: String,
-    /// Tells only changes after this one.
+    /// Resumes after this change.
     pub last_event_id: Option<String>,
-    /// After how long the stream ends by itself; `None` for never.
+    /// How long the stream stays open; `None` for no limit.
     #[serde(rename = "for")]
     pub lasts: Option<Span>,
-    /// After how many items the stream ends by itself; `None` for never.
+    /// The number of items after which the stream ends; `None` for no limit.
     #[serde(deserialize_with = "count")]
     pub limit: Option<NonZeroU32>,
 }
@@ -205,7 +204,7 @@ impl Operation for WatchSettings {
 /// A change of the settings, with the document as it is after the change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct WatchedChange {
-    /// Its place in the order of this node.
+    /// The change's cursor on this node.
     pub id: String,
     /// The document.
     pub path: String,
@@ -213,17 +212,17 @@ pub struct WatchedChange {
     pub stamp: String,
     /// The name of the node where it was written.
     pub writer: String,
-    /// Who asked for it on that node.
+    /// Who requested the change on that node.
     pub actor: String,
     /// The fields that it set.
     #[serde(default)]
     pub set: Fields,
-    /// The fields that it took away.
+    /// The fields that it removed.
     #[serde(default)]
     pub unset: Vec<String>,
-    /// Whether it took the whole document away.
+    /// Whether it removed the whole document.
     pub removed: bool,
-    /// The document after it; `None` where there is none.
+    /// The document after the change; `None` if it no longer exists.
     pub fields: Option<Fields>,
 }
 

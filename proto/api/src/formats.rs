@@ -1,4 +1,4 @@
-//! The forms in which a file says documents: JSON, TOML and YAML.
+//! Parses settings documents from JSON, TOML and YAML files.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -9,7 +9,7 @@ use crate::settings::{Document, Fields};
 use crate::values::SentError;
 use crate::{ApiError, ErrorCode, text, values};
 
-/// The form of a file.
+/// A file format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
     Json,
@@ -18,7 +18,7 @@ pub enum Form {
 }
 
 impl Form {
-    /// The form that the name of a file tells; `None` for another name.
+    /// Returns the format for a file's extension, or `None` if it is not recognized.
     pub fn named(file: &Path) -> Option<Self> {
         match file.extension().and_then(OsStr::to_str)?.to_ascii_lowercase().as_str() {
             "json" => Some(Self::Json),
@@ -28,15 +28,15 @@ impl Form {
         }
     }
 
-    /// The documents that a text of this form says: as `export` prints them, or as a map from their
-    /// paths to their fields.
+    /// Parses documents from `text`, given either as `export` prints them or as a map from paths to
+    /// fields.
     ///
     /// # Errors
-    /// What is wrong with the text; `name` is that of the file.
+    /// The text is empty or malformed. The message starts with the file name `name`.
     pub fn read(self, text: &str, name: &str) -> Result<Vec<Document>, ApiError> {
-        // A string in JSON has no line break in it, so no line of a string looks like a comment.
+        // JSON strings cannot span lines, so string content is never mistaken for a comment line.
         let said = text::without_comments(text);
-        // A command that failed may have written nothing, and `--prune` would take all away.
+        // A failed command may produce empty input, with which `--prune` would remove everything.
         if said.trim().is_empty() {
             let empty = wrong(name, &"there is nothing in it");
             return Err(empty.hint("[] says that there are no documents"));
@@ -58,11 +58,11 @@ impl Form {
     }
 }
 
-/// The documents of a text whose form no name tells.
+/// Parses documents from `text`, detecting the format from its content.
 pub fn of_unnamed(text: &str, name: &str) -> Result<Vec<Document>, ApiError> {
     let said = text::without_comments(text);
     let mut marks = said.chars().filter(|c| !c.is_whitespace());
-    // A list of JSON holds objects, and a heading of TOML holds a name.
+    // A JSON list contains objects, whereas a TOML table header contains a name.
     match (marks.next(), marks.next()) {
         (Some('{'), _) | (Some('['), Some('{' | ']')) => Form::Json.read(text, name),
         (Some('['), _) => Form::Toml.read(text, name),
@@ -72,7 +72,7 @@ pub fn of_unnamed(text: &str, name: &str) -> Result<Vec<Document>, ApiError> {
     }
 }
 
-/// Only `true` and `false` are no texts (YAML 1.2).
+/// Returns YAML options under which only `true` and `false` are booleans (YAML 1.2).
 fn options() -> serde_saphyr::Options {
     serde_saphyr::options! { strict_booleans: true }
 }
@@ -111,7 +111,7 @@ fn unread(error: SentError, name: &str) -> ApiError {
     }
 }
 
-/// A value of TOML as JSON. A time becomes a text.
+/// Converts a TOML value to JSON. A datetime becomes a string.
 pub fn from_toml(value: toml::Value) -> Value {
     match value {
         toml::Value::String(text) => Value::String(text),

@@ -1,4 +1,4 @@
-//! All settings as they were at a time; and the proof that nobody has altered their history.
+//! Point-in-time rollback of the settings, and signature verification of their history.
 
 use std::time::Duration;
 
@@ -10,24 +10,24 @@ use super::deeds::{DocumentBack, LostField};
 use super::settings::waiting;
 use super::{Method, Operation, Since, Span, Wait, WaitOutcome, Whole, flag};
 
-/// Makes all settings what they were at a time. Documents that came since then are removed. These are
-/// changes as any other, so they can be reverted, too.
+/// Rolls all settings back to a point in time. Documents created since then are removed. The
+/// rollback consists of ordinary changes, so it can be reverted too.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevertSettings {
-    /// The time.
+    /// The point in time.
     pub at: Since,
     /// Only the settings at or below this path.
     #[serde(default)]
     #[schemars(example = "storage/nas1")]
     pub path: Option<String>,
-    /// Whether to write nothing, and only tell what would be done.
+    /// Whether to only report the changes, without writing them.
     #[serde(default, deserialize_with = "flag")]
     pub dry_run: bool,
-    /// On how many nodes it must be before the answer.
+    /// How many nodes must have the rollback before the response is sent.
     #[serde(default)]
     pub wait: Wait,
-    /// How long to wait for that; `None` is ten seconds.
+    /// Timeout for that wait; `None` is ten seconds.
     #[serde(default)]
     pub timeout: Option<Span>,
 }
@@ -41,7 +41,7 @@ impl Operation for RevertSettings {
     const IS_ON_ITS_WAY: Option<fn(&WentBack) -> bool> =
         Some(|went| !went.wait.met && !went.dry_run);
 
-    /// The right is checked on each document that is written.
+    /// The privilege is checked on each document that is written.
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
     }
@@ -55,23 +55,23 @@ impl Operation for RevertSettings {
     }
 }
 
-/// What is as it was, or would be.
+/// The result of a rollback, or of a dry run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WentBack {
     /// The documents that are changed.
     pub documents: Vec<DocumentBack>,
-    /// The fields that stay as they are, since it is not known any more how they stood.
+    /// The fields that are left unchanged, because their earlier values are no longer stored.
     pub lost: Vec<LostField>,
-    /// How many commits it took. A commit holds 16,384 documents at most.
+    /// The number of commits needed. A commit holds at most 16,384 documents.
     pub commits: usize,
-    /// Whether nothing was written, since the request asked only what would be done.
+    /// Whether this was a dry run, so that nothing was written.
     pub dry_run: bool,
-    /// On how many nodes it is.
+    /// How many nodes have the rollback.
     pub wait: WaitOutcome,
 }
 
-/// Checks the signature of every change that this node keeps, of the settings and of the Data Center's
-/// own records.
+/// Verifies the signature of every change stored on this node, both settings and the cluster's
+/// internal records.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VerifyHistory {}
@@ -92,7 +92,7 @@ impl Operation for VerifyHistory {
     }
 }
 
-/// What the signatures say.
+/// The result of verifying the history.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Verified {
@@ -100,19 +100,19 @@ pub struct Verified {
     pub changes: usize,
     /// How many nodes have signed them.
     pub nodes: usize,
-    /// The changes that do not prove what they say, the earliest first; at most a hundred.
+    /// The changes that failed verification, earliest first; at most 100.
     pub wrong: Vec<WrongChange>,
 }
 
-/// A change that does not prove what it says.
+/// A change that failed verification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WrongChange {
     /// The document.
     pub path: String,
-    /// Its stamp.
+    /// The change's stamp.
     pub stamp: String,
-    /// The node that it names as its writer.
+    /// The node that the change claims as its writer.
     pub writer: String,
-    /// What is wrong.
+    /// Why verification failed.
     pub why: String,
 }

@@ -1,4 +1,4 @@
-//! Invitations into the Data Center, and the Join Information that carries them.
+//! Invitations to the cluster, and the Join Information that carries them.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -18,14 +18,14 @@ pub use peerage_cluster::invitation::{Progress, progress};
 /// How many nodes an invitation admits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Uses {
-    /// This many.
+    /// At most this many.
     AtMost(NonZeroU32),
     /// Any number, as long as the invitation is valid.
     Any,
 }
 
-/// One use: a token is seen in a shell's history and in the list of processes, and must be
-/// worthless once it was used.
+/// Defaults to a single use: a token is exposed in shell history and process lists, so it must be
+/// worthless once used.
 impl Default for Uses {
     fn default() -> Self {
         Self::AtMost(NonZeroU32::MIN)
@@ -33,7 +33,7 @@ impl Default for Uses {
 }
 
 impl Uses {
-    /// The number; `None` is no bound.
+    /// Returns the limit, or `None` if unlimited.
     pub fn at_most(self) -> Option<u32> {
         match self {
             Self::AtMost(number) => Some(number.get()),
@@ -41,13 +41,13 @@ impl Uses {
         }
     }
 
-    /// Whether a token is still good once it was used.
+    /// Returns whether the token remains valid after its first use.
     pub fn outlives_one(self) -> bool {
         self != Self::default()
     }
 }
 
-/// The text is neither `any` nor a number of nodes.
+/// The string is neither `any` nor a positive number.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a number of nodes from 1 on, or \"any\", was expected, not {0:?}")]
 pub struct UsesError(String);
@@ -75,7 +75,7 @@ impl fmt::Display for Uses {
     }
 }
 
-/// A number, or `"any"`.
+/// Serializes as a number or `"any"`.
 impl Serialize for Uses {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
@@ -85,7 +85,7 @@ impl Serialize for Uses {
     }
 }
 
-/// Reads a number, a text, and `null` for the default.
+/// Accepts a number, a string, or `null` for the default.
 impl<'de> Deserialize<'de> for Uses {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Number;
@@ -129,21 +129,22 @@ impl JsonSchema for Uses {
     }
 }
 
-/// Makes Join Information.
+/// Creates an invitation and returns its Join Information.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct CreateInvite {
-    /// For how long the invitation admits nodes; `None` is a day.
+    /// How long the invitation is valid; `None` is one day.
     pub ttl: Option<Span>,
     /// How many nodes it admits; the default is one.
     pub uses: Uses,
     /// A pattern with `*` and `?` that the names of the admitted nodes must match; `None` is any
     /// name.
     pub node_name: Option<String>,
-    /// Whether only this node's own confirmation admits, so that `uses` holds in a partition too.
+    /// Whether this node must confirm each admission, so that `uses` is enforced even during a
+    /// partition.
     #[serde(deserialize_with = "flag")]
     pub strict: bool,
-    /// Whether the secret is left out of the token and told separately, as a password.
+    /// Whether to omit the secret from the token and return it separately, as a password.
     #[serde(deserialize_with = "flag")]
     pub no_secret: bool,
 }
@@ -159,26 +160,25 @@ impl Operation for CreateInvite {
     }
 }
 
-/// A new invitation. Its secret is told only in this answer.
+/// A new invitation. Its secret is returned only in this response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CreatedInvite {
     /// The Join Information: the string to paste.
     pub token: String,
-    /// The invitation's id, as it stands in the list.
+    /// The invitation's id, as shown in the list.
     pub id: String,
-    /// Until when it admits, as RFC 3339.
+    /// When the invitation expires, as RFC 3339.
     pub expires: String,
-    /// The secret, where the token does not contain it.
+    /// The secret, if the token does not contain it.
     pub password: Option<String>,
-    /// The command to paste on the joining host. It contains the token if the token is for one use.
-    /// A token for more uses is not in it, since other users see the arguments of a command: the
-    /// command then asks for the token.
+    /// The command to paste on the joining host. It includes the token only if that is single-use.
+    /// Otherwise it prompts for the token, because other users can see command arguments.
     pub command: String,
-    /// How many nodes it admits; `None` is no bound.
+    /// How many nodes it admits; `None` is unlimited.
     #[serde(default)]
     pub uses: Option<u32>,
-    /// What may keep a host from joining by this token: addresses that had no room in it, or that
-    /// it can be used on this host alone.
+    /// Reasons why joining with this token may fail: addresses that did not fit into it, or that it
+    /// works only on this host.
     #[serde(default)]
     pub warnings: Vec<String>,
 }
@@ -204,19 +204,19 @@ impl Operation for ListInvites {
 pub struct Invite {
     /// The invitation's id.
     pub id: String,
-    /// The name of the node that made it.
+    /// The name of the node that created the invitation.
     pub issuer: String,
-    /// When it was made, as RFC 3339; `None` where this node knows only of its uses.
+    /// When it was created, as RFC 3339; `None` if this node knows only of its uses.
     pub created: Option<String>,
-    /// Until when it admits, as RFC 3339; `None` where this node knows only of its uses.
+    /// When it expires, as RFC 3339; `None` if this node knows only of its uses.
     pub expires: Option<String>,
-    /// How many nodes it admits; `None` is no bound.
+    /// How many nodes it admits; `None` is unlimited.
     pub uses: Option<u32>,
     /// How many nodes it has admitted.
     pub used: u32,
-    /// The names that it admits; `None` is any.
+    /// The pattern of allowed node names; `None` allows any.
     pub node_name: Option<String>,
-    /// `open`, `expired`, `used up`, `revoked`, or a word of a newer version.
+    /// `open`, `expired`, `used up`, `revoked`, or a value from a newer version.
     pub state: String,
 }
 
@@ -227,11 +227,11 @@ impl Item for Invite {
     }
 }
 
-/// Makes an invitation void.
+/// Revokes an invitation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeInvite {
-    /// Its id, or a beginning of its id that no other invitation has.
+    /// The invitation's id, or a unique prefix of it.
     pub id: String,
 }
 
@@ -246,7 +246,7 @@ impl Operation for RevokeInvite {
     }
 }
 
-/// Reads Join Information without using it, and without asking any other host.
+/// Decodes Join Information without using it or contacting another host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Inspect {
@@ -264,38 +264,38 @@ impl Operation for Inspect {
         Resource::Root
     }
 
-    /// The method is POST, so that the token does not stand in a URL, which logs keep. The
-    /// operation only looks, so its answer takes no longer than that of a GET.
+    /// Uses the read timeout. The method is POST only to keep the token out of URLs, which end up
+    /// in logs.
     fn patience(&self) -> Duration {
         LOOKING_MAX
     }
 }
 
-/// What Join Information says.
+/// The decoded contents of Join Information.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Inspection {
-    /// The Data Center that it leads into.
+    /// The cluster that the invitation is for.
     pub datacenter: Named,
-    /// The name of the node that made it, or the id of that node where the name is not known.
+    /// The name of the issuing node, or its id if the name is unknown.
     pub issuer: String,
-    /// The members that the joining node will ask, in this order.
+    /// The members that the joining node will contact, in order.
     pub seeds: Vec<Seed>,
-    /// Until when it admits, as RFC 3339.
+    /// When the invitation expires, as RFC 3339.
     pub expires: String,
-    /// How many nodes it admits; `None` is no bound.
+    /// How many nodes it admits; `None` is unlimited.
     pub uses: Option<u32>,
-    /// The names that it admits; `None` is any.
+    /// The pattern of allowed node names; `None` allows any.
     pub node_name: Option<String>,
-    /// Whether only the issuer's own confirmation admits.
+    /// Whether the issuer must confirm each admission.
     pub strict: bool,
-    /// Whether it contains its secret; if not, joining takes the password, too.
+    /// Whether the token contains its secret. If not, joining also requires the password.
     pub secret: bool,
-    /// Whether it can be used, as far as this node can tell without asking another host.
+    /// Whether the token is usable, as far as this node can determine locally.
     pub valid: bool,
-    /// Why it cannot be used.
+    /// Why the token cannot be used.
     pub message: Option<String>,
-    /// Whether this node is a member of that Data Center already. Then a join only connects with
-    /// the seeds (as `meet` does), and the invitation need not be valid any more.
+    /// Whether this node is already a member of that cluster. If so, a join only reconnects to the
+    /// seeds (like `reconnect`), and the invitation need not be valid any more.
     #[serde(default)]
     pub already: bool,
 }
@@ -303,9 +303,9 @@ pub struct Inspection {
 /// A member that a joining node can ask for admission.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Seed {
-    /// Its id, in full.
+    /// The member's full id.
     pub id: String,
-    /// Where it can be found.
+    /// The member's addresses.
     pub addresses: Vec<String>,
 }
 

@@ -1,17 +1,16 @@
-//! What can be asked of an agent: one type per operation, shared by the server and its clients.
+//! The agent's HTTP API: one type per operation, shared by the server and its clients.
 //!
-//! An operation is a struct whose fields are all that it takes. The constants of the operation say
-//! where each field travels, so a client and a server cannot disagree about it:
+//! An operation is a struct whose fields are its parameters. Its constants define where each field
+//! goes in the request, so client and server cannot disagree:
 //!
 //! - a field named in [`Operation::PATH`] is part of the URL, percent-encoded;
 //! - `if_match` and `last_event_id` are the HTTP headers of those names;
-//! - with GET and DELETE, and where [`Operation::QUERY`] names it, a field is part of the query;
-//! - every other field is a member of the JSON object in the body.
+//! - with GET and DELETE, or if [`Operation::QUERY`] names it, a field is a query parameter;
+//! - every other field is a member of the JSON body.
 //!
-//! Outputs are plain: ids, stamps and times are strings, and an unknown value is `null`. Clients
-//! accept outputs with fields that they do not know, so that an older CLI can talk to a newer
-//! agent. The server refuses requests with fields that it does not know, so that a misspelt field
-//! is noticed.
+//! In responses, ids, stamps and times are strings, and an unknown value is `null`. Clients ignore
+//! unknown response fields, so an older CLI works with a newer agent. The server rejects unknown
+//! request fields, so that typos are noticed.
 
 pub mod access;
 pub mod apply;
@@ -64,7 +63,7 @@ pub use since::Since;
 pub use span::Span;
 pub use wait::{Wait, WaitOutcome};
 
-/// The beginning of all paths of this version.
+/// The path prefix of this API version.
 pub const ROOT: &str = "/api/v1/";
 
 /// The field, and HTTP header `If-Match`, that makes a write conditional.
@@ -73,23 +72,23 @@ pub const IF_MATCH: &str = "if_match";
 /// The field, and HTTP header `Last-Event-ID`, from which a stream resumes.
 pub const LAST_EVENT_ID: &str = "last_event_id";
 
-/// How long an operation that only looks may take: the agent answers it from memory.
+/// Timeout for read-only operations, which the agent serves from memory.
 pub const LOOKING_MAX: Duration = Duration::from_secs(10);
 
-/// How long an operation that writes may take: a faulty disk answers only after its own timeout of
-/// half a minute.
+/// Timeout for write operations. A faulty disk may block for its own 30-second timeout first.
 pub const WRITING_MAX: Duration = Duration::from_secs(60);
 
-/// How long a write waits for other nodes if its request gives no timeout.
+/// Default time that a write waits for replication to other nodes.
 pub const WAIT_DEFAULT: Duration = Duration::from_secs(10);
 
-/// How large the body of a request may be, in bytes: twice the largest document.
+/// Maximum size of a request body, in bytes: twice the largest document.
 pub const BODY_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// How long the path of a socket may be, in bytes: Linux keeps 108, the last for a zero (unix(7)).
+/// Maximum length of a socket path, in bytes: Linux allows 108, including the terminating NUL
+/// (unix(7)).
 pub const SOCKET_PATH_BYTES_MAX: usize = 107;
 
-/// Reads a flag, which is a JSON boolean in a body and a word in a query.
+/// Deserializes a flag, which is a JSON boolean in a body and a string in a query.
 fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
     struct Flag;
     impl Visitor<'_> for Flag {
@@ -105,7 +104,7 @@ fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
 
         fn visit_str<E: de::Error>(self, text: &str) -> Result<bool, E> {
             match text {
-                // `?full` alone is a flag that is set.
+                // A bare `?full` sets the flag.
                 "true" | "1" | "" => Ok(true),
                 "false" | "0" => Ok(false),
                 _ => Err(E::invalid_value(de::Unexpected::Str(text), &self)),
@@ -115,7 +114,7 @@ fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
     deserializer.deserialize_any(Flag)
 }
 
-/// Reads a number from 1 on, which is a JSON number in a body and a word in a query.
+/// Deserializes a positive integer, which is a JSON number in a body and a string in a query.
 fn count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<NonZeroU32>, D::Error> {
     struct Count;
     impl Visitor<'_> for Count {
@@ -143,12 +142,12 @@ fn count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<NonZeroU32
     deserializer.deserialize_any(Count)
 }
 
-/// A name and the id behind it.
+/// A name with its id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Named {
-    /// The name, for people; it can change.
+    /// The display name, which can change.
     pub name: String,
-    /// The id, in full; it never changes.
+    /// The full id, which never changes.
     pub id: String,
 }
 

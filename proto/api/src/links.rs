@@ -1,4 +1,4 @@
-//! Links: the addresses at which this node is reached, and those at which it reaches the others.
+//! Links: the addresses of this node, and the addresses at which it reaches other members.
 
 use std::num::NonZeroU32;
 use std::str::FromStr;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::members::MemberState;
 use super::{Item, Listed, Method, Operation, Span, Whole, count, flag};
 
-/// Asks for this node's links, and for the link in use with each member.
+/// Returns this node's links, and the link in use with each member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetLinks {}
@@ -29,20 +29,19 @@ impl Operation for GetLinks {
 /// This node's links, and the link in use with each member.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Links {
-    /// Where this node's links come from: `set` (`peerage links set`), `config`, `interfaces`,
-    /// `listen` (the one address that it listens on), or a word of a newer version.
+    /// The source of this node's links: `set` (`peerage links set`), `config`, `interfaces`,
+    /// `listen` (its single listen address), or a value from a newer version.
     pub source: String,
     /// With `config`: the file, variable or flag that they come from.
     pub layer: Option<String>,
-    /// With `set`: the file, variable or flag that gives other links, which are not used.
+    /// With `set`: the file, variable or flag whose links are overridden.
     pub overruled: Option<String>,
-    /// Until when these links are tried, as RFC 3339; `None` where they stay.
+    /// When the trial of these links ends, as RFC 3339; `None` if they are permanent.
     #[serde(default)]
     pub tried_until: Option<String>,
-    /// This node's links, the best first.
+    /// This node's links, most preferred first.
     pub links: Vec<OwnLink>,
-    /// The other nodes that belong to the Data Center, by name; empty while this node is
-    /// standalone.
+    /// The other members, sorted by name; empty while this node is standalone.
     pub peers: Vec<PeerLinks>,
 }
 
@@ -51,37 +50,36 @@ pub struct Links {
 pub struct OwnLink {
     /// `ADDRESS:PORT` or `NAME:PORT`.
     pub address: String,
-    /// The position at which other nodes try it; 1 is the first.
+    /// The position in which other nodes try it; 1 is first.
     pub rank: u32,
-    /// How much it is preferred; 1 is the best.
+    /// The link's priority; 1 is the highest.
     pub priority: u64,
     /// The operator's name for the link.
     pub name: Option<String>,
-    /// The interface that has the address; `None` behind NAT, and for a name.
+    /// The interface that has the address; `None` behind NAT or for a DNS name.
     pub interface: Option<String>,
     /// How many of the connected members dialled this address.
     pub peers_in: u32,
 }
 
-/// Where a member is reached.
+/// The addresses of a member, and the connection to it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PeerLinks {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Its id, in full.
+    /// The member's full id.
     pub id: String,
-    /// What this node knows of the member.
+    /// The member's state, as seen by this node.
     pub state: MemberState,
-    /// The address in use; `None` where there is no connection.
+    /// The address in use; `None` if there is no connection.
     pub address: Option<String>,
-    /// Whether this node dialled the member at this address; `false` where the member dialled from
-    /// there.
+    /// Whether this node dialled the member at this address; `false` if the member dialled from it.
     pub dialled: Option<bool>,
-    /// `direct`, the member that the path goes through, or `-`.
+    /// `direct`, the name of the relaying member, or `-`.
     pub path: String,
-    /// The round trip, in milliseconds.
+    /// The round-trip time, in milliseconds.
     pub rtt_ms: Option<f64>,
-    /// All the addresses and names that it tells, the best first.
+    /// All addresses and names that the member advertises, most preferred first.
     pub addresses: Vec<String>,
     /// Other addresses at which the member was seen when it was admitted. They are tried after
     /// `addresses`.
@@ -89,11 +87,11 @@ pub struct PeerLinks {
     pub seen_at: Vec<String>,
 }
 
-/// Asks where one member is reached. This node may be asked about itself.
+/// Returns the links of one member, which may be this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetNodeLinks {
-    /// Its name, its id, or the beginning of its id.
+    /// The member's name, id or id prefix.
     pub node: String,
 }
 
@@ -108,14 +106,14 @@ impl Operation for GetNodeLinks {
     }
 }
 
-/// Replaces all links of this node by these. They stay over a restart.
+/// Replaces all links of this node. They persist across restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetLinks {
     /// At least one link, at most 16. Links with the same priority are tried in this order.
     pub links: Vec<LinkWish>,
-    /// For how long they hold, unless somebody confirms them; `None` for good. Then this node goes back to
-    /// the links before, also if nobody reaches it any more.
+    /// The trial period; `None` for a permanent change. Unless the links are confirmed in time, the
+    /// node restores its previous links, even if it has become unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub try_for: Option<Span>,
 }
@@ -131,7 +129,7 @@ impl Operation for SetLinks {
     }
 }
 
-/// Makes the links stay that are being tried.
+/// Confirms the links on trial, making them permanent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ConfirmLinks {}
@@ -147,14 +145,14 @@ impl Operation for ConfirmLinks {
     }
 }
 
-/// A link as a request gives it.
+/// A link in a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LinkWish {
-    /// An IP address or a DNS name, with `:PORT` or without. The default port is the one that the
-    /// agent listens on.
+    /// An IP address or DNS name, with an optional `:PORT`. The default is the port that the agent
+    /// listens on.
     pub address: String,
-    /// From 1, the best and the default, to 255.
+    /// The priority, from 1 (the highest, and the default) to 255.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u64>,
     /// The operator's name for the link.
@@ -162,7 +160,7 @@ pub struct LinkWish {
     pub name: Option<String>,
 }
 
-/// Reads `ADDRESS[:PORT][@PRIORITY]`. The agent checks whether the address is valid.
+/// Parses `ADDRESS[:PORT][@PRIORITY]`. The agent validates the address.
 impl FromStr for LinkWish {
     type Err = String;
 
@@ -178,8 +176,8 @@ impl FromStr for LinkWish {
     }
 }
 
-/// Takes back what [`SetLinks`] set: the links are those of the configuration again, or else the
-/// host's interfaces.
+/// Undoes [`SetLinks`]. The links come from the configuration again, or else from the host's
+/// interfaces.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ResetLinks {}
@@ -195,24 +193,24 @@ impl Operation for ResetLinks {
     }
 }
 
-/// Asks some members which of each other they reach, each for itself. A member that does not answer
-/// within two seconds has no row.
+/// Returns the reachability matrix of a set of members, as reported by each of them. A member that
+/// does not respond within two seconds has no row.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListReach {
-    /// Begins with the member after this one, by name; `None` begins with the first.
+    /// Starts with the member after this one, in name order; `None` starts with the first.
     pub after: Option<String>,
-    /// How many members; `None` is 48, and more are not asked at once.
+    /// The number of members; `None` is 48, which is also the maximum.
     #[serde(deserialize_with = "count")]
     pub limit: Option<NonZeroU32>,
-    /// Whether these members first connect with each other, where they hold no connection. Without
-    /// that, the path between two such members is `-`.
+    /// Whether members without a connection to each other connect first. Otherwise the path between
+    /// them is `-`.
     #[serde(deserialize_with = "flag")]
     pub measure: bool,
 }
 
 impl ListReach {
-    /// How many members are asked at once at most.
+    /// Maximum number of members queried at once.
     pub const MEMBERS_MAX: usize = 48;
 }
 
@@ -228,14 +226,14 @@ impl Operation for ListReach {
     }
 }
 
-/// Which others a member reaches, as it says itself.
+/// One row of the reachability matrix, as reported by that member.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Reach {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Its id, in full.
+    /// The member's full id.
     pub id: String,
-    /// The others, in the order of the list.
+    /// The paths to the other members, in list order.
     pub to: Vec<Reached>,
 }
 
@@ -248,13 +246,13 @@ impl Item for Reach {
 /// How one member reaches another.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Reached {
-    /// The id of the other, in full.
+    /// The other member's full id.
     pub id: String,
-    /// What the first member knows of the other.
+    /// The other member's state, as seen by the reporting member.
     pub state: MemberState,
-    /// `direct`, `via NAME`, or `-` where there is no connection.
+    /// `direct`, `via NAME`, or `-` if there is no connection.
     pub path: String,
-    /// The round trip, in milliseconds.
+    /// The round-trip time, in milliseconds.
     pub rtt_ms: Option<f64>,
 }
 

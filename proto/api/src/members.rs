@@ -1,5 +1,4 @@
-//! The members of the Data Center. `node` in a request is a name, an id, or the beginning of an id
-//! that only one member has.
+//! Operations on cluster members. `node` in a request is a name, an id, or a unique id prefix.
 
 use std::fmt;
 
@@ -12,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::target::{Key, Subject};
 use super::{Item, Listed, Method, Operation, Whole, flag};
 
-/// Lists the members, by name.
+/// Lists the members, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListMembers {}
@@ -28,28 +27,28 @@ impl Operation for ListMembers {
     }
 }
 
-/// What is known of a member.
+/// The state of a member.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberState {
-    /// The member answers.
+    /// The member is responding.
     Alive,
-    /// The member does not answer, but is not taken for down yet; or it was not heard since this
-    /// agent started.
+    /// The member is not responding but has not been declared down, or has not been heard from
+    /// since this agent started.
     Suspect,
-    /// The member does not answer, and is taken for down; or its agent was stopped.
+    /// The member has been declared down, or its agent was stopped.
     Down,
-    /// The member left the Data Center by itself.
+    /// The member left the cluster.
     Left,
-    /// The member was removed from the Data Center, for good.
+    /// The member was permanently removed from the cluster.
     Removed,
-    /// A word of a newer version, which an older version passes on as it is.
+    /// A state introduced by a newer version, which is passed on unchanged.
     #[serde(untagged)]
     Other(String),
 }
 
 impl MemberState {
-    /// The word on the wire.
+    /// Returns the serialized name of the state.
     pub fn word(&self) -> &str {
         match self {
             Self::Alive => "alive",
@@ -61,7 +60,7 @@ impl MemberState {
         }
     }
 
-    /// Whether it no longer belongs to the Data Center.
+    /// Returns whether the member no longer belongs to the cluster.
     pub fn is_gone(&self) -> bool {
         matches!(self, Self::Left | Self::Removed)
     }
@@ -76,29 +75,27 @@ impl fmt::Display for MemberState {
 /// A member, as this node sees it. A field that this node does not know is `None`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Member {
-    /// Its name; with a suffix where two nodes were given the same name.
+    /// The member's name, with a suffix if two nodes have the same name.
     pub name: String,
-    /// Its id, in full.
+    /// The full id.
     pub id: String,
-    /// What this node knows of the member.
+    /// The member's state, as seen by this node.
     pub state: MemberState,
-    /// Whether it is the node that answers.
+    /// Whether this is the node that served the request.
     #[serde(rename = "self")]
     pub is_self: bool,
-    /// The addresses at which it says that it is reached, the best first: `ADDRESS:PORT` or
-    /// `NAME:PORT`.
+    /// The advertised addresses, most preferred first: `ADDRESS:PORT` or `NAME:PORT`.
     pub addresses: Vec<String>,
-    /// Other addresses, from which its packets came and at which it answered the member that
-    /// admitted it. They are tried last. Empty where it answered at one of `addresses`, or was not
-    /// seen elsewhere.
+    /// Other addresses at which the admitting member observed and reached it. They are tried last.
+    /// Empty if it responded at one of `addresses`, or was not seen elsewhere.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub seen_at: Vec<String>,
     /// The version of its agent.
     pub version: Option<String>,
-    /// The round trip to it, in milliseconds.
+    /// The round-trip time, in milliseconds.
     pub rtt_ms: Option<f64>,
-    /// `direct`, `via NAME` where it is reached through another member, `self`, or `-` where there
-    /// is no connection.
+    /// `direct`, `via NAME` if relayed through another member, `self`, or `-` if there is no
+    /// connection.
     pub path: String,
     /// The address at which it is reached directly.
     #[serde(default)]
@@ -113,52 +110,54 @@ pub struct Member {
     pub boot: Option<u64>,
     /// For how long its agent has been running, in seconds.
     pub uptime_s: Option<u64>,
-    /// Its load over one minute.
+    /// The one-minute load average.
     pub load: Option<f64>,
-    /// How many processors it has.
+    /// The number of CPUs.
     #[serde(default)]
     pub cpus: Option<u32>,
-    /// Its memory, in bytes.
+    /// Total memory, in bytes.
     #[serde(default)]
     pub memory_bytes: Option<u64>,
-    /// How much of its memory is in use and could not be given back at once, in bytes.
+    /// Memory in use and not readily reclaimable, in bytes.
     #[serde(default)]
     pub memory_used_bytes: Option<u64>,
-    /// How long ago it last said so of itself, in seconds: its load, its memory, its clock.
+    /// The age of the member's metadata (load, memory, clock offset), in seconds.
     #[serde(default)]
     pub vitals_age_s: Option<f64>,
-    /// Where it serves its pages.
+    /// The address of its web UI.
     #[serde(default)]
     pub web: Option<String>,
     /// The digest of the settings that it holds.
     pub digest: Option<String>,
-    /// How far its clock is ahead of its peers' median, in milliseconds, as it says itself.
+    /// Its self-reported clock offset from the median of its peers, in milliseconds; positive if
+    /// ahead.
     #[serde(default)]
     pub clock_ahead_ms: Option<i64>,
-    /// For how long nothing larger than a small packet has got through to it from this node, in
-    /// seconds, although it answers. `None` where large packets arrive, as far as this node knows.
+    /// For how long only small packets from this node have reached it, in seconds (an MTU black
+    /// hole). `None` if large packets arrive, as far as this node knows.
     #[serde(default)]
     pub stalled_s: Option<f64>,
-    /// The states of the node that need a person, as it says itself, the gravest first.
+    /// The notices that the member reports, most severe first.
     #[serde(default)]
     pub notices: Vec<Told>,
-    /// Whether it may let other nodes in. It may not if it was admitted beyond the number of uses
-    /// of its invitation, or by a member that was, until it is accepted.
+    /// Whether it may admit other nodes. A member admitted beyond its invitation's use limit, or by
+    /// such a member, may not until it is accepted.
     #[serde(default = "yes")]
     pub accepted: bool,
-    /// Why it may not let other nodes in; `None` where it may.
+    /// Why it may not admit other nodes; `None` if it may.
     #[serde(default)]
     pub unaccepted: Option<String>,
-    /// Who asked to remove it (`root on pve-1`), while that waits for another member's word.
+    /// Who requested its removal (`root on pve-1`), while the removal awaits confirmation by
+    /// another member.
     #[serde(default)]
     pub unconfirmed: Option<String>,
     /// Its tags.
     #[serde(default)]
     pub tags: Vec<String>,
-    /// Its maintenance, while that lasts.
+    /// Its maintenance state, if it is in maintenance.
     #[serde(default)]
     pub maintenance: Option<Maintenance>,
-    /// Its guests in numbers, as it said last; `None` where it has no engine, or that is not known.
+    /// The last summary of its guests; `None` if it has no engine or this is unknown.
     #[serde(default)]
     pub guests: Option<Summary>,
 }
@@ -186,16 +185,16 @@ impl Item for Member {
     }
 }
 
-/// The value for an agent of a version that does not send the field.
+/// The default for agents of a version that does not send the field.
 fn yes() -> bool {
     true
 }
 
-/// Gives a member another name.
+/// Renames a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RenameMember {
-    /// Which member.
+    /// The member to rename.
     pub node: String,
     /// Its new name.
     pub name: String,
@@ -212,23 +211,23 @@ impl Operation for RenameMember {
     }
 }
 
-/// A member that was given another name.
+/// A renamed member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Renamed {
-    /// Its name now.
+    /// The new name.
     pub name: String,
-    /// Its id, in full.
+    /// The full id.
     pub id: String,
-    /// Its name before.
+    /// The previous name.
     pub was: String,
 }
 
-/// Accepts a member that was admitted beyond the number of uses of its invitation: from now on it
-/// may let other nodes in. A member that may already stays as it is.
+/// Accepts a member that was admitted beyond its invitation's use limit, so that it may admit other
+/// nodes. Does nothing if it already may.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AcceptMember {
-    /// Which member.
+    /// The member to accept.
     pub node: String,
 }
 
@@ -249,25 +248,25 @@ impl Operation for AcceptMember {
 pub struct Accepted {
     /// Its name.
     pub name: String,
-    /// Its id, in full.
+    /// The full id.
     pub id: String,
-    /// Why it was not accepted before; `None` where it was.
+    /// Why it was not accepted before; `None` if it already was.
     pub was: Option<String>,
 }
 
-/// Removes a member from the Data Center, for good. A node that reaches less than half of the
-/// members, itself counted, refuses this as [`super::ErrorCode::NeedsForce`], since it may itself
-/// be cut off. From the fourth removal that a node asks for, a member that is alive stays until
-/// another node says so, too: this is refused then, and goes on record.
+/// Permanently removes a member from the cluster. A node that reaches fewer than half of the
+/// members, including itself, refuses with [`super::ErrorCode::NeedsForce`], since it may be
+/// partitioned. From a node's fourth removal on, removing a live member also needs confirmation by
+/// another node: the request is refused and recorded as pending.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveMember {
-    /// Which member.
+    /// The member to remove.
     pub node: String,
-    /// Whether to remove the member however few members this node reaches.
+    /// Whether to remove the member even if this node reaches too few members.
     #[serde(default, deserialize_with = "flag")]
     pub force: bool,
-    /// Whether another node has asked for it, and this one agrees. Refused where none has.
+    /// Whether this confirms a removal that another node requested. Refused if there is none.
     #[serde(default, deserialize_with = "flag")]
     pub confirm: bool,
 }
@@ -289,16 +288,15 @@ impl Operation for RemoveMember {
 pub struct Removed {
     /// Its name.
     pub name: String,
-    /// Its id, in full.
+    /// The full id.
     pub id: String,
     /// [`MemberState::Removed`].
     pub state: MemberState,
-    /// The names of the members that confirmed the removal. The other members will hear of it from
-    /// these.
+    /// The names of the members that acknowledged the removal. They propagate it to the others.
     pub told: Vec<String>,
 }
 
-/// Tells which members hold the settings that this node holds.
+/// Lists the members with whether their settings are in sync with this node's.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListLag {}
@@ -314,26 +312,26 @@ impl Operation for ListLag {
     }
 }
 
-/// Whether a member holds what this node holds.
+/// The replication status of a member, relative to this node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Lag {
     /// Its name.
     pub name: String,
-    /// Its id, in full.
+    /// The full id.
     pub id: String,
-    /// The digest of the settings that it last said it holds.
+    /// The settings digest that the member last reported.
     pub digest: Option<String>,
-    /// Whether it is the digest of this node, too.
+    /// Whether that digest matches this node's.
     pub in_sync: bool,
-    /// How long ago it said so, in seconds.
+    /// The age of that report, in seconds.
     pub age_s: Option<f64>,
-    /// Since when it has held something else, by this node's clock, as RFC 3339.
+    /// Since when the member has been out of sync, by this node's clock, as RFC 3339.
     #[serde(default)]
     pub since: Option<String>,
-    /// How many changes it lacks of those that this node holds, where both count alike.
+    /// How many of this node's changes the member lacks, if their counts are comparable.
     #[serde(default)]
     pub behind: Option<u64>,
-    /// Why it does not hold the same, where that is known, and what the operator can do.
+    /// Why the member is out of sync, if known, and what the operator can do.
     #[serde(default)]
     pub message: Option<String>,
 }

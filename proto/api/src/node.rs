@@ -1,4 +1,4 @@
-//! This node: its status, and how it founds, joins and leaves a Data Center.
+//! Operations on this node: its status, and creating, joining and leaving a cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::settings::Room;
 use super::{Method, Named, Operation, Whole, flag};
 
-/// Asks what this node is and how it is doing.
+/// Returns the status of this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetStatus {}
@@ -26,16 +26,16 @@ impl Operation for GetStatus {
     }
 }
 
-/// What this node is and how it is doing.
+/// The status of this node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
-    /// The Data Center that the node is in; `None` where it is standalone.
+    /// The node's cluster; `None` if it is standalone.
     pub datacenter: Option<Named>,
     /// The node itself.
     pub node: Node,
-    /// How many members are in which state, this node included.
+    /// The number of members in each state, including this node.
     pub members: MemberCounts,
-    /// How much this node keeps of the settings.
+    /// A summary of the settings stored on this node.
     pub settings: SettingsSummary,
     /// The version of the agent.
     pub version: String,
@@ -43,66 +43,65 @@ pub struct Status {
     pub uptime_s: u64,
     /// How many times an agent has started on this node's data.
     pub boot: u64,
-    /// The addresses that this node tells the others.
+    /// The addresses that this node advertises.
     pub addresses: Vec<String>,
     /// The most urgent notice to the operator.
     pub notice: Option<Notice>,
     /// All notices to the operator, the most urgent first.
     #[serde(default)]
     pub notices: Vec<Notice>,
-    /// How this node's clock compares with the clocks of its peers; `None` where it was compared
-    /// with none.
+    /// This node's clock offset from its peers; `None` if it has not been measured.
     #[serde(default)]
     pub clock: Option<ClockStatus>,
-    /// What the mesh carried since the agent started.
+    /// Mesh traffic since the agent started.
     #[serde(default)]
     pub traffic: Traffic,
-    /// Where this node serves its pages, and the api over HTTPS; `None` from an agent without pages.
+    /// The HTTPS endpoint of the web UI and API; `None` for an agent without a web UI.
     #[serde(default)]
     pub web: Option<Web>,
-    /// How far this node has come, while it joins a Data Center.
+    /// The steps completed so far, while this node is joining a cluster.
     #[serde(default)]
     pub joining: Option<Vec<JoinStep>>,
 }
 
-/// A step that a node has taken on its way into a Data Center.
+/// A completed step of joining a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinStep {
-    /// `reached` a seed, `welcome` (the seed lets this node in, and reaches it), `settings` (they are
-    /// here), `admitted`, or a word of a newer version.
+    /// `reached` (a seed), `welcome` (the seed accepts this node and can reach it), `settings`
+    /// (received), `admitted`, or a value from a newer version.
     pub step: String,
-    /// The address of the seed, its name, or how many changes came.
+    /// The seed's address, its name, or the number of changes received.
     pub detail: String,
-    /// How long after the beginning, in milliseconds.
+    /// Time since the join started, in milliseconds.
     pub after_ms: u64,
 }
 
-/// Where a node serves its pages, and the api over HTTPS.
+/// A node's HTTPS endpoint for the web UI and API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Web {
-    /// The TCP port, at the addresses of the node; `None` where they are not served.
+    /// The TCP port on the node's addresses; `None` if HTTPS is not served.
     pub port: Option<u16>,
-    /// The SHA-256 of the certificate, as browsers show it.
+    /// The certificate's SHA-256 fingerprint, as browsers show it.
     pub fingerprint: Option<String>,
-    /// When the certificate ends, as RFC 3339.
+    /// When the certificate expires, as RFC 3339.
     pub expires: Option<String>,
-    /// Why the pages are not served, or not with the right certificate.
+    /// Why the web UI is not served, or not with the intended certificate.
     pub message: Option<String>,
 }
 
 /// How a node's clock compares with the clocks of its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClockStatus {
-    /// How far it is ahead of the peers' median, in milliseconds; negative where it is behind.
+    /// The offset from the peers' median, in milliseconds; negative if the clock is behind.
     pub ahead_ms: i64,
     /// How many peers' clocks it was compared with.
     pub peers: u32,
-    /// Whether this node refuses to write because of it.
+    /// Whether this node refuses writes because of the offset.
     pub refusing: bool,
 }
 
-/// What the mesh carried since the agent started.
+/// Mesh traffic since the agent started.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Traffic {
@@ -110,85 +109,83 @@ pub struct Traffic {
     pub bytes_in: u64,
     /// Bytes of UDP payload sent.
     pub bytes_out: u64,
-    /// Counters of what the mesh did, by name: handshakes, dials, datagrams and so on. They are for
-    /// diagnosis, and the names may change between versions.
+    /// Mesh counters by name: handshakes, dials, datagrams and so on. They are diagnostic, and the
+    /// names may change between versions.
     pub counters: BTreeMap<String, u64>,
 }
 
-/// A node, as it knows itself.
+/// A node's own identity and state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Node {
     /// Its name.
     pub name: String,
-    /// Its id, in full.
+    /// The full id.
     pub id: String,
-    /// `standalone`, `member`, `removed`, `refused` (another host with its key is alive), or a word
-    /// of a newer version.
+    /// `standalone`, `member`, `removed`, `refused` (another live host has the same key), or a
+    /// value from a newer version.
     pub state: String,
 }
 
-/// How many members are in which state.
+/// The number of members in each state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct MemberCounts {
-    /// Members that answer.
+    /// Members that are responding.
     pub alive: u32,
-    /// Members that do not answer but are not taken for down yet.
+    /// Members that are not responding but have not been declared down.
     pub suspect: u32,
-    /// Members that do not answer and are taken for down.
+    /// Members that have been declared down.
     pub down: u32,
     /// Members that left.
     pub left: u32,
-    /// Members that were removed for good.
+    /// Members that were permanently removed.
     pub removed: u32,
 }
 
-/// How much this node keeps of the settings.
+/// A summary of the settings stored on this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct SettingsSummary {
-    /// How many documents there are.
+    /// The number of documents.
     pub documents: u64,
-    /// The digest of the settings. It is equal on two nodes that hold the same.
+    /// The digest of the settings. It is equal on nodes that are in sync.
     pub digest: String,
-    /// How much this node keeps altogether, in bytes: settings, history, the Data Center's own
-    /// records.
+    /// The total size of the settings, history and internal records, in bytes.
     pub bytes: u64,
-    /// How many conflicts are not settled yet.
+    /// The number of unresolved conflicts.
     pub conflicts: u64,
-    /// What takes this room, and how much the settings may take.
+    /// Storage usage by category, and the quota.
     pub room: Room,
 }
 
 /// A notice to the operator, with what to do about it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Notice {
-    /// The kind of state, in a word: `disk`, `clock`, `peers` and so on. The events that tell its
-    /// beginning and its end have the same kind. `None` where the notice is not about a state that
-    /// lasts.
+    /// The kind of condition: `disk`, `clock`, `peers` and so on. The events for its start and end
+    /// have the same kind. `None` if the notice is not about an ongoing condition.
     #[serde(default)]
     pub kind: Option<String>,
-    /// What there is.
+    /// A description of the condition.
     pub message: String,
     /// What to do about it.
     pub hint: Option<String>,
-    /// Since when, as RFC 3339.
+    /// When the condition began, as RFC 3339.
     #[serde(default)]
     pub since: Option<String>,
-    /// How often it has happened since then, where it happens again and again.
+    /// How often it has occurred since then, if it recurs.
     #[serde(default)]
     pub times: u64,
 }
 
-/// Founds a Data Center on this node, which must be standalone.
+/// Creates a cluster on this node, which must be standalone.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Create")]
 pub struct CreateDataCenter {
-    /// The name of the Data Center.
+    /// The name of the cluster.
     pub name: String,
-    /// Whether the other users of the hosts may see only the state of the nodes. By default they may
-    /// read all settings, users and sessions, but no secrets.
+    /// Whether other local users of the hosts may see only the state of the nodes. By default they
+    /// may read all settings, users and sessions, but no secrets.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub private: bool,
 }
@@ -208,7 +205,7 @@ impl Operation for CreateDataCenter {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Create {
-    /// The name of the Data Center.
+    /// The name of the cluster.
     pub name: String,
 }
 
@@ -223,21 +220,20 @@ impl Operation for Create {
     }
 }
 
-/// A Data Center that has been founded.
+/// A newly created cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Created {
-    /// The new Data Center.
+    /// The new cluster.
     pub datacenter: Named,
     /// This node, its first member.
     pub node: Named,
 }
 
-/// Gives the Data Center another name. Join Information that was made before shows the old one, and
-/// stays good.
+/// Renames the cluster. Existing Join Information shows the old name but stays valid.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RenameDataCenter {
-    /// Its new name.
+    /// The new name.
     pub name: String,
 }
 
@@ -252,34 +248,34 @@ impl Operation for RenameDataCenter {
     }
 }
 
-/// A Data Center that was given another name.
+/// A renamed cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RenamedDataCenter {
-    /// The Data Center, with its name now.
+    /// The cluster, with its new name.
     pub datacenter: Named,
-    /// Its name before.
+    /// The previous name.
     pub was: String,
 }
 
-/// Joins the Data Center that a token is for. This node must be standalone.
+/// Joins the cluster that a token is for. This node must be standalone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Join {
     /// The Join Information, as `invite` printed it.
     pub token: String,
-    /// The name that this node asks for; `None` keeps the name that it has.
+    /// The name that this node requests; `None` keeps its current name.
     #[serde(default)]
     pub name: Option<String>,
-    /// The password, where the token does not contain its secret.
+    /// The password, if the token does not contain its secret.
     #[serde(default)]
     pub password: Option<String>,
-    /// Whether to take the name over from a member that is down, for a host that was installed
-    /// anew. This removes that member.
+    /// Whether to take over the name of an offline member, for a reinstalled host. This removes
+    /// that member.
     #[serde(default)]
     pub replace: bool,
 }
 
-/// How long joining may take: the node asks one seed after the other, and each may be slow.
+/// Timeout for a join. The node tries the seeds in sequence, and each may be slow.
 const JOINING_MAX: Duration = Duration::from_secs(300);
 
 impl Operation for Join {
@@ -297,23 +293,24 @@ impl Operation for Join {
     }
 }
 
-/// Finds out whether this node would be let into a Data Center, and stops right before it would be.
-/// Nothing changes on either side.
+/// Checks whether this node would be admitted to a cluster, without joining it. Nothing changes on
+/// either side.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CheckJoin {
     /// The Join Information, as `invite` printed it.
     pub token: String,
-    /// The name that this node asks for; `None` keeps the name that it has.
+    /// The name that this node requests; `None` keeps its current name.
     #[serde(default)]
     pub name: Option<String>,
-    /// The password, where the token does not contain its secret.
+    /// The password, if the token does not contain its secret.
     #[serde(default)]
     pub password: Option<String>,
-    /// Whether to take the name over from a member that is down.
+    /// Whether to take over the name of an offline member.
     #[serde(default)]
     pub replace: bool,
-    /// Where this node would be reached, each `ADDRESS[:PORT]`; none stands for its own links.
+    /// The addresses that this node would advertise, each `ADDRESS[:PORT]`; empty uses its current
+    /// links.
     #[serde(default)]
     pub addresses: Vec<String>,
 }
@@ -333,53 +330,52 @@ impl Operation for CheckJoin {
     }
 }
 
-/// Whether a node would be let in.
+/// The result of a join check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinChecks {
     /// Whether all checks pass.
     pub passes: bool,
-    /// The seed that answered, by its name where it told one.
+    /// The seed that responded, by name if it gave one.
     pub seed: Option<String>,
-    /// The checks, in the order in which a seed makes them. After one that fails the others are not
-    /// made.
+    /// The checks, in the order in which a seed runs them. Those after a failed check are skipped.
     pub checks: Vec<JoinCheck>,
 }
 
-/// One thing that must hold before a node is let in.
+/// One precondition for admitting a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinCheck {
-    /// `seed` (one answers), `proof` (the secret is right, the versions go together), `clock`, `invitation`
-    /// (it is valid and has uses left), `name` (it is free), `way_back` (the seed reaches this node), or a
-    /// word of a newer version.
+    /// `seed` (one responds), `proof` (the secret is correct and the versions are compatible),
+    /// `clock`, `invitation` (it is valid and has uses left), `name` (it is free), `way_back` (the
+    /// seed can connect back to this node), or a value from a newer version.
     pub check: String,
-    /// Whether it passes; `None` where it was not made.
+    /// Whether the check passed; `None` if it was skipped.
     pub passes: Option<bool>,
-    /// Why it fails.
+    /// Why the check failed.
     pub message: Option<String>,
     /// What to do about it.
     pub hint: Option<String>,
 }
 
-/// A Data Center that this node has joined.
+/// The result of joining a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Joined {
-    /// The Data Center.
+    /// The cluster.
     pub datacenter: Named,
     /// This node, under the name that it was admitted with.
     pub node: Named,
-    /// The name of the member that admitted it, or its id where the name is not known yet.
+    /// The name of the member that admitted this node, or its id if the name is not known yet.
     pub seed: String,
     /// How many members there are now, this node included.
     pub members: u32,
-    /// Whether this node was a member already. Then it kept all its data, and only connected with
+    /// Whether this node was already a member. If so, it kept all its data and only reconnected to
     /// the seed.
     #[serde(default)]
     pub already: bool,
 }
 
-/// Connects with the seeds of Join Information of the Data Center that this node is a member of. It
-/// is for two sides of which neither finds the other any more. The node keeps all its data, and the
-/// invitation need not be valid any more.
+/// Reconnects to the seeds in Join Information of this node's own cluster. Use it when two sides of
+/// a partition can no longer find each other. The node keeps all its data, and the invitation need
+/// not be valid any more.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Meet {
@@ -402,34 +398,34 @@ impl Operation for Meet {
     }
 }
 
-/// The seeds that this node met.
+/// The result of a reconnect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Met {
-    /// The Data Center.
+    /// The cluster.
     pub datacenter: Named,
-    /// The seeds that it is connected with now; at least one.
+    /// The seeds that are now connected; at least one.
     pub met: Vec<Named>,
-    /// The seeds that it is not connected with.
+    /// The seeds that are not connected.
     pub missed: Vec<Missed>,
 }
 
-/// A seed that was not met.
+/// A seed that could not be connected to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Missed {
-    /// Its name, or the beginning of its id where no name is known here.
+    /// The seed's name, or its id prefix if the name is unknown.
     pub name: String,
-    /// Its id, in full.
+    /// The full id.
     pub id: String,
-    /// Why.
+    /// Why the connection failed.
     pub message: String,
 }
 
-/// Leaves the Data Center. The node is standalone afterwards. If no other member confirms that it
-/// holds what this node holds, the agent refuses as [`super::ErrorCode::NeedsForce`].
+/// Leaves the cluster, making the node standalone. If no other member confirms that it has all of
+/// this node's changes, the agent refuses with [`super::ErrorCode::NeedsForce`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Leave {
-    /// Whether to leave even if something is lost by it.
+    /// Whether to leave even if data is lost.
     #[serde(deserialize_with = "flag")]
     pub force: bool,
 }
@@ -447,12 +443,12 @@ impl Operation for Leave {
     }
 }
 
-/// Gives this host another identity: a new key, with which it is a new node that has to join. A
-/// member has to leave first. The agent answers, and then restarts.
+/// Gives this host a new key, and with it a new node identity that has to join again. A member must
+/// leave first. The agent restarts after responding.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ResetIdentity {
-    /// Must be true: it confirms that the identity is reset.
+    /// Must be true, to confirm the reset.
     #[serde(default)]
     pub identity: bool,
 }
@@ -469,31 +465,30 @@ impl Operation for ResetIdentity {
     }
 }
 
-/// A host with another identity than before.
+/// The result of an identity reset.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct IdentityReset {
     /// The new node; it will ask for this name when it joins.
     pub node: Named,
-    /// The id of the old node; `None` where the disk did not tell it any more.
+    /// The old node's id; `None` if it could not be read from disk.
     pub was: Option<String>,
-    /// The folder on this host that keeps the old node's data; `None` where it had none.
+    /// The directory in which the old node's data is archived; `None` if it had none.
     pub backup: Option<String>,
-    /// The file on this host that keeps the old key; `None` where there was none.
+    /// The file in which the old key is archived; `None` if there was none.
     pub old_key: Option<String>,
 }
 
-/// How a node left.
+/// The result of leaving a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Departure {
-    /// The Data Center that the node left.
+    /// The cluster that the node left.
     pub datacenter: Named,
-    /// The names of the members that confirmed the departure. The other members will hear of it
-    /// from these.
+    /// The names of the members that acknowledged the departure. They propagate it to the others.
     pub told: Vec<String>,
-    /// The folder or file on this host that keeps the node's data.
+    /// The directory or file in which the node's data is archived.
     pub backup: String,
-    /// What the operator still has to do where no member confirmed the departure; `None` where a
-    /// member did, or where there was no other member.
+    /// What the operator still has to do if no member acknowledged the departure; `None` if one
+    /// did, or if there was no other member.
     #[serde(default)]
     pub notice: Option<Notice>,
 }

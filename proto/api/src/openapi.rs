@@ -1,7 +1,7 @@
-//! The OpenAPI 3.1 document of an agent, at `GET /api/v1/openapi.json`.
+//! The agent's OpenAPI 3.1 document, served at `GET /api/v1/openapi.json`.
 //!
-//! Programs read from it what they can ask, and clients are generated from it. Each operation has
-//! the right that it takes in `x-required-right`, for which OpenAPI has no word.
+//! It serves API discovery and client generation. OpenAPI cannot express an operation's required
+//! privilege, so that is given in `x-required-right`.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +14,14 @@ use super::{ErrorCode, Kind, Place};
 /// The path of the document.
 pub const OPENAPI: &str = "/api/v1/openapi.json";
 
-/// What a reader has to know before all else.
+/// The introduction of the document (`info.description`).
 const ABOUT: &str = "Every node of a Data Center answers these operations, also for the others: \
                      /api/v1/nodes/NAME/status is /api/v1/status of the node NAME. An operation with \
                      a field that it does not know is refused; answers may have further fields in \
                      later versions. On the unix socket of a host no credentials are needed: the \
                      agent knows the process that asks.";
 
-/// The document of an agent of this version.
+/// Returns the OpenAPI document of an agent of this version.
 pub fn document(version: &str) -> Value {
     let Descriptions { operations, schemas } = Descriptions::new();
     let mut paths: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
@@ -92,7 +92,7 @@ fn parameter(field: &Field) -> Value {
         "description": field.text,
         "schema": field.schema,
     });
-    // `?full` alone is a flag that is set.
+    // A bare `?full` sets the flag.
     if field.place == Place::Query && field.schema["type"] == "boolean" {
         parameter["allowEmptyValue"] = true.into();
     }
@@ -118,7 +118,7 @@ fn body(fields: &[&Field]) -> Value {
     })
 }
 
-/// The answers to an operation, by their status.
+/// Returns an operation's responses, by HTTP status.
 fn answers(described: &Description) -> Map<String, Value> {
     let mut answers = Map::new();
     let mut done = json!({"description": "What was asked for.", "content": content(described)});
@@ -149,7 +149,7 @@ fn content(described: &Description) -> Value {
             json!({"application/json": {"schema": described.output}})
         }
         Kind::Raw => json!({"application/octet-stream": {}}),
-        // The schema is that of one event, by the fields of the HTML standard, section 9.2.
+        // The schema describes one event, with the fields of the HTML standard, section 9.2.
         Kind::Streamed => json!({"text/event-stream": {"schema": {
             "type": "object",
             "properties": {
@@ -175,7 +175,7 @@ fn content(described: &Description) -> Value {
     }
 }
 
-/// The responses to what was not done: one for each HTTP status, with all codes that have it.
+/// Returns the error responses: one per HTTP status, describing all codes with that status.
 fn failures(schemas: &Map<String, Value>) -> Map<String, Value> {
     let mut responses = Map::new();
     for code in ErrorCode::OF_AGENTS {
@@ -191,18 +191,18 @@ fn failures(schemas: &Map<String, Value>) -> Map<String, Value> {
     responses
 }
 
-/// The name of the response with the status of this code: the first code that has the status.
+/// Returns the name of the shared response for this code's status: the first code with that status.
 fn named(code: ErrorCode) -> String {
     let first = ErrorCode::OF_AGENTS.into_iter().find(|of| of.http_status() == code.http_status());
     word(first.unwrap_or(code))
 }
 
-/// A code as it travels.
+/// Returns the serialized name of an error code.
 fn word(code: ErrorCode) -> String {
     json!(code).as_str().unwrap_or_default().to_owned()
 }
 
-/// What the schema of the codes says of one.
+/// Returns the description of an error code from the `ErrorCode` schema.
 fn meaning<'s>(word: &str, schemas: &'s Map<String, Value>) -> &'s str {
     let codes = schemas.get("ErrorCode").and_then(|codes| codes["oneOf"].as_array());
     let code = codes.into_iter().flatten().find(|code| code["const"] == word);

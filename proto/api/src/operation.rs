@@ -1,4 +1,4 @@
-//! What an operation is, and how it answers.
+//! The [`Operation`] trait and the kinds of response.
 
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -13,18 +13,18 @@ use super::{BODY_BYTES_MAX, LOOKING_MAX, WRITING_MAX};
 /// The HTTP method of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Method {
-    /// Looks at something.
+    /// Reads a resource.
     Get,
-    /// Does something.
+    /// Performs an action.
     Post,
-    /// Changes what is there.
+    /// Updates a resource.
     Patch,
-    /// Takes something away.
+    /// Removes a resource.
     Delete,
 }
 
 impl Method {
-    /// The word on the wire.
+    /// Returns the HTTP name of the method.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Get => "GET",
@@ -34,89 +34,90 @@ impl Method {
         }
     }
 
-    /// Whether it changes nothing.
+    /// Returns whether the method is read-only.
     pub const fn only_looks(self) -> bool {
         matches!(self, Self::Get)
     }
 
-    /// Whether requests carry a JSON object in their body.
+    /// Returns whether requests carry a JSON object in their body.
     pub const fn has_body(self) -> bool {
         matches!(self, Self::Post | Self::Patch)
     }
 }
 
-/// Marks a type that has its line in the table. Only the table implements it.
+/// Marks a type that is listed in the operation table. Only the table implements it.
 pub trait InTable {}
 
-/// One operation that an agent can be asked for. It has its line in
-/// [`operations!`](super::operations).
+/// An API operation. Each one is listed in [`operations!`](super::operations).
 ///
-/// The type's doc comment says what the operation does, its first sentence in short; those of the
-/// fields say what they are for. Whoever writes a program reads them in the
-/// [OpenAPI document](super::openapi).
+/// The doc comments of the type and its fields are published in the [OpenAPI
+/// document](super::openapi), with the first sentence as the summary.
 pub trait Operation: InTable + Serialize + DeserializeOwned + JsonSchema + Send + 'static {
-    /// How it answers, and with what: [`Whole`], [`Large`], [`Listed`],
-    /// [`Streamed`] or [`Raw`].
+    /// The kind and type of the response: [`Whole`], [`Large`], [`Listed`], [`Streamed`] or
+    /// [`Raw`].
     type Answer: Shape;
-    /// Its method.
+    /// The HTTP method.
     const METHOD: Method;
-    /// Its path below [`ROOT`](super::ROOT). `{field}` stands for one segment, `{*field}` for all
-    /// further segments.
+    /// The path below [`ROOT`](super::ROOT). `{field}` matches one segment, and `{*field}` all
+    /// remaining segments.
     const PATH: &'static str;
-    /// The verb that the caller must have on at least one resource. A caller that has it on none is
-    /// refused before the body, which names the resource, is read.
+    /// The verb that the caller must have on at least one resource. Otherwise the request is
+    /// rejected before the body, which names the resource, is read.
     const VERB: Verb;
-    /// The fields that travel in the query although there is a body.
+    /// The fields that are query parameters even though the request has a body.
     const QUERY: &'static [&'static str] = &[];
-    /// How large the body may be, in bytes.
+    /// Maximum size of the body, in bytes.
     const BODY_BYTES_MAX: usize = BODY_BYTES_MAX;
-    /// Whether the answer is put together from those of other nodes, and so may take seconds.
+    /// Whether the response is aggregated from other nodes, and so may take seconds.
     const ASKS_OTHERS: bool = false;
-    /// Whether a member may ask for it on another node, for somebody there. Root of any host may do
-    /// everything through every node. So what decides who belongs is asked for on the node itself, or
-    /// one host that was taken over would have all others put each other out.
+    /// Whether a member may forward the operation to another node on behalf of its user.
+    ///
+    /// Root on any host has full access through every node. Membership operations must therefore be
+    /// requested on the node itself, or one compromised host could make all others remove each
+    /// other.
     const THROUGH_NODES: bool = true;
-    /// Tells of an answer whether the change is still on its way to nodes that the caller waited for
-    /// (HTTP status 202, else 200). `None` for an operation whose callers do not wait for others.
+    /// Returns whether the change has yet to reach the nodes that the caller waited for (HTTP 202
+    /// instead of 200). `None` for operations that do not wait for other nodes.
     const IS_ON_ITS_WAY: Option<fn(&Output<Self>) -> bool> = None;
-    /// Finds in an answer the stamp of what it shows (HTTP header `ETag`), so that a later write can
-    /// say which state it has seen. `None` for an operation whose answers have none.
+    /// Extracts the `ETag` header value from a response, for later conditional writes. `None` for
+    /// operations without one.
     const STAMP: Option<fn(&Output<Self>) -> &str> = None;
 
-    /// The resource that the operation is about. It is [`Resource::Anywhere`] for an operation
-    /// whose answer is [`Listed`] or [`Streamed`], since each item is checked as well, and for one
-    /// whose [`parts`](Self::parts) are all that it is about.
+    /// Returns the resource that the operation acts on. This is [`Resource::Anywhere`] for a
+    /// [`Listed`] or [`Streamed`] response, whose items are checked individually, and for an
+    /// operation that is fully described by its [`parts`](Self::parts).
     fn resource(&self) -> Resource<'_>;
 
-    /// Further resources that the operation is about. The caller must have the verb on each of them.
+    /// Returns additional resources that the operation acts on. The caller must have the verb on
+    /// each.
     fn parts(&self) -> Vec<Resource<'_>> {
         Vec::new()
     }
 
-    /// The right that the caller must have: [`VERB`](Self::VERB) on [`resource`](Self::resource).
+    /// Returns the required privilege: [`VERB`](Self::VERB) on [`resource`](Self::resource).
     fn right(&self) -> Right<'_> {
         Self::VERB.on(self.resource())
     }
 
-    /// How long an answer may take to begin; an operation that only looks is answered from memory.
-    /// A client that has waited longer assumes that the agent hangs.
+    /// Returns the timeout for the response to begin, after which a client assumes that the agent
+    /// hangs. It is shorter for reads, which are served from memory.
     fn patience(&self) -> Duration {
         if Self::METHOD.only_looks() { LOOKING_MAX } else { WRITING_MAX }
     }
 }
 
-/// The value that a client reads from an operation's whole answer; of a stream, one item.
+/// The decoded response of an operation; for a stream, one item.
 pub type Output<O> = <<O as Operation>::Answer as Shape>::Output;
 
-/// How an operation answers.
+/// The shape of an operation's response.
 pub trait Shape: 'static {
-    /// The value that a client reads from the whole answer; of a stream, one item.
+    /// The decoded response; for a stream, one item.
     type Output: Part;
-    /// The kind of this answer, as a value.
+    /// The kind of response, as a value.
     const KIND: Kind;
 }
 
-/// The kinds of answers.
+/// The kinds of response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// [`Whole`].
@@ -131,37 +132,36 @@ pub enum Kind {
     Raw,
 }
 
-/// One value. It is small, or it tells the result of a write and is sent whatever its size.
+/// A single JSON value that is small, or is the result of a write and is sent regardless of size.
 #[derive(Debug)]
 pub struct Whole<T>(PhantomData<T>);
 
-/// One value that may be large. The agent makes it when it has room for it.
+/// A single JSON value that may be large. The agent builds it once its memory budget allows.
 #[derive(Debug)]
 pub struct Large<T>(PhantomData<T>);
 
-/// A JSON array, written piece by piece.
+/// A JSON array, written incrementally.
 #[derive(Debug)]
 pub struct Listed<T>(PhantomData<T>);
 
-/// Server-sent events, one after the other, without an end of their own unless the operation's
-/// fields ask for one. Each event tells a [`Told`](super::events::Told), with the place that a
-/// client gives back as `Last-Event-ID` to go on after it.
+/// A stream of server-sent events, unbounded unless the request sets a limit. Each event carries a
+/// [`Told`](super::events::Told) and a cursor, which a client passes as `Last-Event-ID` to resume.
 #[derive(Debug)]
 pub struct Streamed<T>(PhantomData<T>);
 
-/// The bytes of a file, as they are, written piece by piece.
+/// Raw file contents, written incrementally.
 #[derive(Debug)]
 pub struct Raw;
 
-/// A value that an answer is made of.
+/// A value that can be part of a response.
 pub trait Part: Serialize + DeserializeOwned + JsonSchema + Send + 'static {}
 
 impl<T: Serialize + DeserializeOwned + JsonSchema + Send + 'static> Part for T {}
 
 /// An item of a list or a stream.
 pub trait Item: Part {
-    /// The right that the caller must have to be shown the item; `None` where the right for the
-    /// operation is enough.
+    /// Returns the privilege required to see the item, or `None` if the operation's own privilege
+    /// is enough.
     fn right(&self) -> Option<Right<'_>>;
 }
 
@@ -186,12 +186,12 @@ impl<T: Item> Shape for Streamed<T> {
 }
 
 impl Shape for Raw {
-    /// There is no value: a client keeps the bytes.
+    /// Nothing is decoded: the client stores the bytes.
     type Output = ();
     const KIND: Kind = Kind::Raw;
 }
 
-/// An answer with an end, which a client can wait for.
+/// A finite response, which a client can await in full.
 pub trait Ends: Shape {}
 
 impl<T: Part> Ends for Whole<T> {}

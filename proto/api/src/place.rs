@@ -1,11 +1,11 @@
-//! The outline of an operation, and where each field of its requests travels.
+//! Type-erased operation metadata, and the location of each request parameter.
 
 use peerage_model::access::Verb;
 
 use super::{IF_MATCH, LAST_EVENT_ID, Method, Operation};
 
-/// What an operation is apart from its types. Code that needs no more of it is compiled once, and not
-/// for each operation.
+/// The type-erased constants of an operation. Code that needs only these is compiled once instead
+/// of per operation.
 #[derive(Debug, Clone, Copy)]
 pub struct Outline {
     /// As [`Operation::METHOD`].
@@ -21,7 +21,7 @@ pub struct Outline {
 }
 
 impl Outline {
-    /// The outline of this operation.
+    /// Returns the outline of the operation `O`.
     pub const fn of<O: Operation>() -> Self {
         Self {
             method: O::METHOD,
@@ -32,7 +32,7 @@ impl Outline {
         }
     }
 
-    /// The place of a field, by the rule of [`api`](super).
+    /// Returns the location of a field, following the rules in [`api`](super).
     pub fn place(&self, field: &str) -> Place {
         let mut named = self.path.split('/').filter_map(|s| s.strip_prefix('{')?.strip_suffix('}'));
         if named.any(|name| name.trim_start_matches('*') == field) {
@@ -47,7 +47,7 @@ impl Outline {
     }
 }
 
-/// The part of an HTTP request that a field travels in.
+/// The location of a parameter in an HTTP request (OpenAPI's `in`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place {
     /// The URL's path.

@@ -1,5 +1,4 @@
-//! Which fields the documents of sections have: the table of [`peerage_model::settings`], for people and
-//! programs.
+//! Exposes the settings schema of [`peerage_model::settings`] through the API.
 
 use peerage_model::access::{Area, Resource, Right, Verb};
 use peerage_model::settings::{self, Rule, Section, Type};
@@ -9,12 +8,12 @@ use serde_json::Value;
 
 use super::{Item, Listed, Method, Operation};
 
-/// Tells the sections of the settings, with the fields of their documents. What lies in no section is
-/// free.
+/// Lists the settings sections, with the fields of their documents. Documents outside every section
+/// are free-form.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListSections {
-    /// Only the section with this name, or in which this path lies; empty for all.
+    /// Only the section with this name, or that contains this path; empty for all.
     #[schemars(example = &"storage")]
     pub section: String,
 }
@@ -33,36 +32,35 @@ impl Operation for ListSections {
 /// A section of the settings.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SectionInfo {
-    /// The beginning of the paths of its documents.
+    /// The path prefix of its documents.
     pub name: String,
-    /// What its documents are for.
+    /// A description of the section.
     pub about: String,
-    /// How the last part of their paths is formed; missing where there is one document, whose path is
-    /// the name.
+    /// The format of the last path segment; absent for a singleton, whose path is the section name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// The types, one of which the field `type` of each document names.
+    /// The allowed values of each document's `type` field.
     #[serde(default)]
     pub types: Vec<TypeInfo>,
-    /// The fields that a document may have, whatever its type.
+    /// The fields common to all types.
     pub fields: Vec<FieldInfo>,
-    /// All of that as JSON Schema (draft 2020-12).
+    /// The section's schema as JSON Schema (draft 2020-12).
     pub json_schema: Value,
 }
 
 impl Item for SectionInfo {
     fn right(&self) -> Option<Right<'_>> {
-        // It says nothing of what is set.
+        // The schema reveals nothing about the stored settings.
         None
     }
 }
 
-/// A type of the documents of a section.
+/// A document type within a section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TypeInfo {
-    /// What the field `type` says.
+    /// The value of the `type` field.
     pub name: String,
-    /// What it is.
+    /// A description of the type.
     pub about: String,
     /// The fields of this type.
     pub fields: Vec<FieldInfo>,
@@ -73,30 +71,30 @@ pub struct TypeInfo {
 pub struct FieldInfo {
     /// Its name.
     pub name: String,
-    /// What it is for.
+    /// A description of the field.
     pub about: String,
-    /// Which values it takes, in words.
+    /// A description of the accepted values.
     pub expected: String,
-    /// A value that fits, as it is typed.
+    /// An example value, as a user would type it.
     pub example: String,
-    /// What holds where it is missing.
+    /// The default value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default: Option<String>,
-    /// Whether a document must have it.
+    /// Whether the field is mandatory.
     pub required: bool,
-    /// Whether it stays as it is as long as the document exists.
+    /// Whether the field is immutable after the document is created.
     pub fixed: bool,
     /// Whether it is a secret.
     pub secret: bool,
 }
 
 impl SectionInfo {
-    /// What this version knows of the section in which a path lies.
+    /// Returns the description of the section that contains `path`, if any.
     pub fn at(path: &str) -> Option<Self> {
         Section::of(path).map(Self::of)
     }
 
-    /// What this version knows of a section.
+    /// Builds the description of a section.
     pub fn of(section: &'static Section) -> Self {
         let id = section.id.map(|form| form.expected.to_owned());
         Self {
@@ -135,7 +133,7 @@ impl FieldInfo {
     }
 }
 
-/// The sections of this version with their types or fields, for the help of a command.
+/// Returns CLI help text that lists the sections with their types or fields.
 pub fn sections_help() -> String {
     let told = |section: &peerage_model::settings::Section| {
         let (what, names) = match section.types {

@@ -1,4 +1,4 @@
-//! Secrets that somebody has to set anew.
+//! Exposed secrets, which must be rotated.
 
 use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Item, Listed, Method, Operation};
 
-/// Lists the secrets that nodes know which are gone, until somebody sets new ones. Change such a password
-/// where it is used first, then here.
+/// Lists the secrets known to former members that have not been replaced yet. Change such a
+/// password where it is used first, then here.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListExposed {}
@@ -23,19 +23,19 @@ impl Operation for ListExposed {
     }
 }
 
-/// What the path of a secret begins with that is no setting, but the key for the codes of the user whose
-/// name follows.
+/// Path prefix of a secret that is a user's TOTP key rather than a setting. The user's name
+/// follows.
 pub const OF_USERS: &str = "access/users/";
 
-/// A secret that is to be set anew.
+/// A secret that must be replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ExposedSecret {
-    /// The document; `access/users/NAME` for the key of a user's codes.
+    /// The document; `access/users/NAME` for a user's TOTP key.
     pub path: String,
     /// The field.
     pub field: String,
-    /// The names of the nodes that are gone and could read it. Where there are none, no member can open it
-    /// any more.
+    /// The names of the former members that could read it. If empty, no member can decrypt it any
+    /// more.
     pub known_to: Vec<String>,
 }
 

@@ -1,4 +1,5 @@
-//! Settings: documents at paths, each a map of fields, with their history and their conflicts.
+//! Settings operations. Settings are documents at paths, each a map of fields, with history and
+//! conflicts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,20 +14,21 @@ use super::{
     WaitOutcome, Whole, flag,
 };
 
-/// The fields of a document: any JSON value at each name.
+/// The fields of a document, as JSON values by name.
 pub type Fields = BTreeMap<String, Value>;
 
-/// Lists documents, by path.
+/// Lists documents, sorted by path.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListDocuments {
-    /// Lists only documents whose path begins with this text, letter by letter: `g` for `g1` and
-    /// `gateway/lan`, `storage/` for all below storage.
+    /// Includes only documents whose path starts with this string: `g` matches `g1` and
+    /// `gateway/lan`, and `storage/` everything under storage.
     pub prefix: String,
-    /// Whether to tell of each field who wrote it and when.
+    /// Whether to include who wrote each field and when.
     #[serde(deserialize_with = "flag")]
     pub full: bool,
-    /// As they were then, as far as history is kept: a span back or a time. `None` is as they are now.
+    /// Lists the documents as of this time, or this long ago, as far as history is kept. `None` is
+    /// now.
     #[schemars(with = "Option<String>")]
     pub at: Option<Since>,
 }
@@ -45,17 +47,17 @@ impl Operation for ListDocuments {
 /// A document in a list.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Document {
-    /// Where it is.
+    /// The document's path.
     pub path: String,
-    /// What it holds.
+    /// The document's fields.
     pub fields: Fields,
-    /// Who wrote each field and when, where it was asked for.
+    /// Who wrote each field and when, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub meta: Option<BTreeMap<String, FieldMeta>>,
-    /// What does not fit the document's section, or is of a newer version.
+    /// Schema violations, which may include fields from a newer version.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<String>,
-    /// The fields of which it is not known any more how they stood at the time that was asked for.
+    /// The fields whose values at the requested time are no longer stored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,
 }
@@ -73,7 +75,7 @@ pub struct FieldMeta {
     pub stamp: String,
     /// The name of the node where it was written.
     pub writer: String,
-    /// Who asked for it there.
+    /// Who requested the change on that node.
     pub actor: String,
 }
 
@@ -81,15 +83,16 @@ pub struct FieldMeta {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct GetDocument {
-    /// Where it is.
+    /// The document's path.
     #[schemars(example = "storage/nas1")]
     pub path: String,
-    /// Reads it as it was right after the change with this stamp; `None` is as it is now.
+    /// Reads the document as of the change with this stamp; `None` is now.
     pub at: Option<String>,
-    /// Whether to tell of each field who wrote it and when.
+    /// Whether to include who wrote each field and when.
     #[serde(deserialize_with = "flag")]
     pub full: bool,
-    /// Whether to open the secrets. It takes the right `secrets.audit`, and is told as an event.
+    /// Whether to decrypt the secrets. Requires the privilege `secrets.audit`, and is logged as an
+    /// event.
     #[serde(deserialize_with = "flag", skip_serializing_if = "std::ops::Not::not")]
     pub reveal: bool,
 }
@@ -109,70 +112,72 @@ impl Operation for GetDocument {
 /// A document with its stamp and its `etag`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct StampedDocument {
-    /// Where it is.
+    /// The document's path.
     pub path: String,
     /// The stamp of its newest change.
     pub stamp: String,
-    /// A text that differs after each change of the document. A later write gives it back in
-    /// `if_match`, to say which state it has seen.
+    /// An opaque string that changes with every change of the document. Pass it as `if_match` for a
+    /// conditional write.
     #[serde(default)]
     pub etag: String,
-    /// What it holds.
+    /// The document's fields.
     pub fields: Fields,
-    /// Who wrote each field and when, where it was asked for.
+    /// Who wrote each field and when, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub meta: Option<BTreeMap<String, FieldMeta>>,
-    /// What does not fit the document's section, or is of a newer version.
+    /// Schema violations, which may include fields from a newer version.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<String>,
-    /// Where the document does not fit: the latest state of it that does; empty where none is known.
+    /// If the document is invalid: its latest valid state, or empty if none is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_force: Option<Fields>,
-    /// The changes that hold only for a while.
+    /// The trial changes that await confirmation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tried: Vec<Tried>,
-    /// Where secrets were asked for: of those that do not open here, why.
+    /// If secrets were requested: why each one that this node cannot decrypt failed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unopened: BTreeMap<String, String>,
 }
 
-/// A change that holds for a while. Then each node shows again what was there before, by its own clock.
+/// A trial change. Unless it is confirmed in time, each node restores the previous values, by its
+/// own clock.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Tried {
-    /// Until when it holds, as RFC 3339.
+    /// When the trial ends, as RFC 3339.
     pub until: String,
-    /// The fields that it decides.
+    /// The fields whose values it determines.
     pub fields: Vec<String>,
-    /// What these fields hold after that. Those that are not named here are not there then.
+    /// The values that will be restored. Fields missing here will be removed.
     pub before: Fields,
     /// The name of the node where it was written.
     pub writer: String,
-    /// Who asked for it there.
+    /// Who requested the change on that node.
     pub actor: String,
 }
 
-/// Sets fields of a document and takes others away, in one change.
+/// Sets and removes fields of a document, in one change.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct SetFields {
-    /// Where the document is; it comes into being where there is none.
+    /// The document's path. The document is created if it does not exist.
     #[schemars(example = "storage/nas1")]
     pub path: String,
     /// The fields to set.
     #[schemars(example = json!({"size": 3}))]
     pub set: Fields,
-    /// The fields to take away.
+    /// The fields to remove.
     pub unset: Vec<String>,
-    /// Only if the document's `etag` still is this one.
+    /// Writes only if the document still has this `etag`.
     pub if_match: Option<String>,
-    /// On how many nodes the change must be before the answer.
+    /// How many nodes must have the change before the response is sent.
     pub wait: Wait,
-    /// How long to wait for that; `None` is ten seconds.
+    /// Timeout for that wait; `None` is ten seconds.
     pub timeout: Option<Span>,
-    /// How long the change holds, at most a day. After that each node shows again what was there before,
-    /// unless somebody confirms the change or writes the fields anew. `None` is for good.
+    /// The trial period, at most one day. Each node then restores the previous values, unless the
+    /// change is confirmed or the fields are overwritten. `None` makes the change permanent.
     pub try_for: Option<Span>,
-    /// Whether the values are secrets. In sections, and where a value was secret before, this goes by itself.
+    /// Whether the values are secrets. This is automatic in sections, and for fields that were
+    /// secret before.
     #[serde(deserialize_with = "flag", skip_serializing_if = "std::ops::Not::not")]
     pub secret: bool,
 }
@@ -195,21 +200,22 @@ impl Operation for SetFields {
     }
 }
 
-/// Takes a document away. Its history stays.
+/// Removes a document. Its history is kept.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct RemoveDocument {
-    /// Where it is.
+    /// The document's path.
     #[schemars(example = "storage/nas1")]
     pub path: String,
-    /// Whether the documents that refer to it are removed with it; else it stays where there are any.
+    /// Whether to also remove the documents that refer to it. Otherwise the removal is refused if
+    /// there are any.
     #[serde(deserialize_with = "flag")]
     pub force: bool,
-    /// Only if the document's `etag` still is this one.
+    /// Removes only if the document still has this `etag`.
     pub if_match: Option<String>,
-    /// On how many nodes the change must be before the answer.
+    /// How many nodes must have the change before the response is sent.
     pub wait: Wait,
-    /// How long to wait for that; `None` is ten seconds.
+    /// Timeout for that wait; `None` is ten seconds.
     pub timeout: Option<Span>,
 }
 
@@ -229,22 +235,22 @@ impl Operation for RemoveDocument {
     }
 }
 
-/// Makes a document what it was right after an earlier change. This is a new change.
+/// Reverts a document to its state right after an earlier change. The revert is a new change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Revert {
-    /// Where it is.
+    /// The document's path.
     #[schemars(example = "storage/nas1")]
     pub path: String,
-    /// The stamp of the earlier change, as the history tells it.
+    /// The stamp of the earlier change, as shown in the history.
     pub stamp: String,
-    /// Only if the document's `etag` still is this one.
+    /// Writes only if the document still has this `etag`.
     #[serde(default)]
     pub if_match: Option<String>,
-    /// On how many nodes the change must be before the answer.
+    /// How many nodes must have the change before the response is sent.
     #[serde(default)]
     pub wait: Wait,
-    /// How long to wait for that; `None` is ten seconds.
+    /// Timeout for that wait; `None` is ten seconds.
     #[serde(default)]
     pub timeout: Option<Span>,
 }
@@ -267,33 +273,33 @@ impl Operation for Revert {
     }
 }
 
-/// What a write did. The write is on this node's disk, even if no other node has it yet.
+/// The result of a write. The write is durable on this node, even if no other node has it yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WriteOutcome {
     /// The document.
     pub path: String,
-    /// The stamp of its newest change now.
+    /// The stamp of the document's latest change.
     pub stamp: String,
-    /// Its `etag` now.
+    /// The document's current `etag`.
     #[serde(default)]
     pub etag: String,
-    /// Whether anything was written; a write that would change nothing is not made.
+    /// Whether anything was written. A write that would change nothing is skipped.
     pub changed: bool,
-    /// On how many nodes the change is.
+    /// How many nodes have the change.
     pub wait: WaitOutcome,
 }
 
-/// How long a write that waits for other nodes may take.
+/// Returns the total timeout of a write, including the wait for other nodes.
 pub(super) fn waiting(wait: Wait, timeout: Option<Span>) -> Duration {
     let for_others = timeout.map_or(WAIT_DEFAULT, Span::duration);
     WRITING_MAX + if wait == Wait::Local { Duration::ZERO } else { for_others }
 }
 
-/// Tells the changes of a document, the newest first.
+/// Lists the changes of a document, newest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct GetHistory {
-    /// Where it is.
+    /// The document's path.
     #[schemars(example = "storage/nas1")]
     pub path: String,
 }
@@ -312,28 +318,29 @@ impl Operation for GetHistory {
 /// One change of a document.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct HistoryEntry {
-    /// Its stamp.
+    /// The change's stamp.
     pub stamp: String,
     /// When it was written by the writer's clock, as RFC 3339.
     pub at: String,
     /// The name of the node where it was written.
     pub writer: String,
-    /// Who asked for it there.
+    /// Who requested the change on that node.
     pub actor: String,
-    /// What it set.
+    /// The fields that it set.
     #[serde(default)]
     pub set: Fields,
-    /// What it took away.
+    /// The fields that it removed.
     #[serde(default)]
     pub unset: Vec<String>,
     /// Fields that it set to values that the history no longer keeps.
     #[serde(default)]
     pub left_out: Vec<String>,
-    /// Whether it took the whole document away.
+    /// Whether it removed the whole document.
     pub removed: bool,
-    /// Whether any part of the change still shows in the document.
+    /// Whether any part of the change is still in effect.
     pub current: bool,
-    /// Until when it held unless it was confirmed, as RFC 3339; `None` where it holds for good.
+    /// For a trial change, its confirmation deadline, as RFC 3339; `None` if the change is
+    /// permanent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tried_until: Option<String>,
     /// Whether none of the fields that it wrote had a value before.
@@ -343,13 +350,12 @@ pub struct HistoryEntry {
 
 impl Item for HistoryEntry {
     fn right(&self) -> Option<Right<'_>> {
-        // The entry is of the document that was asked for, on which the operation needed the same
-        // right.
+        // The operation has already checked the same privilege on this entry's document.
         None
     }
 }
 
-/// Lists the conflicts that are not settled yet, by path and field.
+/// Lists the unresolved conflicts, sorted by path and field.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListConflicts {}
@@ -365,8 +371,8 @@ impl Operation for ListConflicts {
     }
 }
 
-/// Settles a conflict: writes the field once more, with knowledge of all its edits. Either `take` or
-/// `value` says what the field is to hold.
+/// Resolves a conflict with a write that supersedes all concurrent edits of the field. Either
+/// `take` or `value` gives the new value.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct SettleConflict {
@@ -375,14 +381,14 @@ pub struct SettleConflict {
     pub path: String,
     /// The field.
     pub field: String,
-    /// Which edit to keep: `mine`, the one that was written on this node; `theirs`, the one that was
-    /// written on another; or the edit with this stamp.
+    /// The edit to keep: `mine` (written on this node), `theirs` (written on another), or an edit's
+    /// stamp.
     pub take: Option<String>,
-    /// Another value.
+    /// A new value to use instead.
     pub value: Option<Value>,
-    /// On how many nodes the change must be before the answer.
+    /// How many nodes must have the change before the response is sent.
     pub wait: Wait,
-    /// How long to wait for that; `None` is ten seconds.
+    /// Timeout for that wait; `None` is ten seconds.
     pub timeout: Option<Span>,
 }
 
@@ -404,17 +410,17 @@ impl Operation for SettleConflict {
     }
 }
 
-/// Edits of one field that were made without knowing of each other. [`SettleConflict`], or any later
-/// write of the field, settles the conflict.
+/// Concurrent edits of one field. [`SettleConflict`], or any later write of the field, resolves the
+/// conflict.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Conflict {
     /// The document.
     pub path: String,
     /// The field.
     pub field: String,
-    /// The edit that shows.
+    /// The edit that is in effect.
     pub winner: Edit,
-    /// The edits that do not show.
+    /// The edits that lost.
     pub losers: Vec<LosingEdit>,
 }
 
@@ -429,11 +435,11 @@ impl Item for Conflict {
 pub struct Edit {
     /// The stamp of the change that it was part of.
     pub stamp: String,
-    /// The value; `None` where the edit took the field away.
+    /// The value; `None` if the edit removed the field.
     pub value: Option<Value>,
     /// The name of the node where it was written.
     pub writer: String,
-    /// Who asked for it there.
+    /// Who requested the change on that node.
     pub actor: String,
     /// When it was written by the writer's clock, as RFC 3339.
     pub at: String,
@@ -453,42 +459,41 @@ pub struct LosingEdit {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct WrittenChange {
-    /// What it set.
+    /// The fields that it set.
     pub set: Fields,
-    /// What it took away.
+    /// The fields that it removed.
     pub unset: Vec<String>,
-    /// Whether it took the whole document away.
+    /// Whether it removed the whole document.
     pub removed: bool,
 }
 
-/// What a node keeps of the settings, in bytes.
+/// The storage usage of a node's settings, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Room {
-    /// The changes of which a value shows in a document or is in a conflict. The limit is for
-    /// these.
+    /// Changes with a value that is current or part of a conflict. The limit applies to these.
     pub live_bytes: u64,
     /// The limit for `live_bytes`; a write that would exceed it is refused.
     pub limit_bytes: u64,
-    /// Superseded changes. The oldest are dropped where `live_bytes` needs the room.
+    /// Superseded changes. The oldest are dropped when `live_bytes` needs the space.
     pub history_bytes: u64,
-    /// Markers that remain of removed documents and fields, so that an older edit that arrives late
-    /// does not bring them back. They go once every member holds them.
+    /// Tombstones of removed documents and fields, which keep a late, older edit from resurrecting
+    /// them. They are garbage-collected once every member has them.
     pub marker_bytes: u64,
-    /// The Data Center's own records: members, invitations.
+    /// The cluster's internal records: members and invitations.
     pub record_bytes: u64,
-    /// The room that is kept free for these records, and for repairs where the settings are full.
+    /// Space reserved for those records, and for repairs when the quota is exhausted.
     pub reserve_bytes: u64,
     /// The journal on this node's disk.
     pub journal_bytes: u64,
-    /// How many starts of agents that wrote something are still told apart.
+    /// The number of writers (agent runs that wrote something) still tracked individually.
     pub writers: u64,
-    /// How often the members have agreed on what can be forgotten for good.
+    /// The number of completed garbage-collection rounds.
     pub agreements: u64,
 }
 
-/// Forgets the history of the settings on this node, and rewrites its journal without the changes
-/// that are no longer needed. Then all members forget what was removed, as soon as each is reached.
+/// Discards the settings history on this node and compacts its journal. Then starts garbage
+/// collection of tombstones on all members, as soon as each is reachable.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CompactSettings {}
@@ -504,14 +509,14 @@ impl Operation for CompactSettings {
     }
 }
 
-/// What compacting did.
+/// The result of a compaction.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Compacted {
-    /// How many changes were forgotten, wholly or in part.
+    /// The number of changes discarded, wholly or in part.
     pub forgotten: u64,
-    /// What was kept before.
+    /// The usage before compaction.
     pub before: Room,
-    /// What is kept now.
+    /// The usage after compaction.
     pub after: Room,
 }

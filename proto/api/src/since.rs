@@ -1,4 +1,4 @@
-//! From when on: a span back from now, or a time.
+//! The start of a time range, given as a duration ago or as a timestamp.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -10,22 +10,22 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::Span;
 
-/// The word for all that is known.
+/// The keyword for a range without a start.
 const EVER: &str = "ever";
 
-/// A beginning in the past. It travels as text: `2h`, `2026-01-02T03:04:05Z` or `ever`.
+/// The start of a time range. Serialized as a string: `2h`, `2026-01-02T03:04:05Z` or `ever`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Since {
-    /// There is none: all that is known.
+    /// No start: all recorded history.
     #[default]
     Ever,
-    /// So long before now.
+    /// This long ago.
     Ago(Span),
     /// This time, in milliseconds since 1970.
     At(u64),
 }
 
-/// A text that is no beginning.
+/// The string is not a duration, a timestamp or `ever`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "a span back such as 2h, a time such as 2026-01-02T03:04:05Z, or ever was expected, not {0:?}"
@@ -33,7 +33,7 @@ pub enum Since {
 pub struct SinceError(String);
 
 impl Since {
-    /// The time that is meant, in milliseconds since 1970.
+    /// Returns the start time, in milliseconds since 1970.
     pub fn ms(self, now_ms: u64) -> u64 {
         match self {
             Self::Ever => 0,

@@ -1,4 +1,4 @@
-//! A span of time as people write it: `90s`, `15m`, `24h`, `7d`, `1h30m`, `500ms`.
+//! Human-readable durations: `90s`, `15m`, `24h`, `7d`, `1h30m`, `500ms`.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,22 +9,21 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 
-/// The longest span: ten thousand days. With this bound, adding a span to the present time cannot
-/// overflow.
+/// Maximum duration: 10,000 days, so that adding one to the current time cannot overflow.
 const SPAN_MAX: Duration = Duration::from_secs(10_000 * 24 * 3600);
 
-/// The units, the largest first, in milliseconds. A number alone counts seconds.
+/// The units with their length in milliseconds, largest first. A bare number means seconds.
 const UNITS: [(&str, u64); 5] =
     [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 
-/// A span of time, of at most ten thousand days, in whole milliseconds. It travels as text.
+/// A duration in whole milliseconds, of at most 10,000 days. Serialized as a string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span(Duration);
 
-/// Why a text is not a span.
+/// An error from parsing a [`Span`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpanError {
-    /// The text is not in the form of a span.
+    /// The string is not a valid duration.
     #[error("a span of time such as 90s, 15m, 24h, 7d or 1h30m was expected, not {0:?}")]
     Malformed(String),
     /// The span is longer than ten thousand days.
@@ -33,12 +32,12 @@ pub enum SpanError {
 }
 
 impl Span {
-    /// A span of whole seconds, at most ten thousand days.
+    /// Creates a span of `seconds`, clamped to 10,000 days.
     pub fn seconds(seconds: u64) -> Self {
         Self(Duration::from_secs(seconds).min(SPAN_MAX))
     }
 
-    /// The span as a [`Duration`].
+    /// Returns the span as a [`Duration`].
     pub const fn duration(self) -> Duration {
         self.0
     }
@@ -48,7 +47,7 @@ impl FromStr for Span {
     type Err = SpanError;
 
     fn from_str(text: &str) -> Result<Self, SpanError> {
-        // The text that the error quotes is cut, since it may come from anywhere.
+        // Truncate the quoted input, which is untrusted.
         let quoted = || text.chars().take(40).collect::<String>();
         let malformed = || SpanError::Malformed(quoted());
         let mut total_ms: u64 = 0;
@@ -101,7 +100,7 @@ impl Serialize for Span {
     }
 }
 
-/// Reads a text, or a number of seconds.
+/// Accepts a string or a number of seconds.
 impl<'de> Deserialize<'de> for Span {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Text;

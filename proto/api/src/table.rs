@@ -1,8 +1,7 @@
-//! The one table of all operations.
+//! The table of all API operations.
 //!
-//! The router and the tests of the contract, which do something for each operation, walk this
-//! table. A type that is not in it cannot be an [`Operation`](super::Operation), so that no
-//! operation can be left out.
+//! The router and the contract tests iterate over this table. A type that is not listed cannot
+//! implement [`Operation`](super::Operation), so no operation can be missed.
 
 use super::operation::InTable;
 

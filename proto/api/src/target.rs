@@ -1,15 +1,16 @@
-//! Targets: which nodes or guests a list or a command is about, such as `tag:prod state:running`.
+//! Selectors that choose nodes or guests for a list or command, such as `tag:prod state:running`.
 //!
-//! All terms must fit. A term `key:a,b` fits where one of its values does; a value is compared whole, without regard to
-//! case, and may have `*` and `?`. A term without a key fits where it is a part of a name or an address.
+//! All terms must match. A term `key:a,b` matches if any of its values does. Values are compared in
+//! full, case-insensitively, and may contain `*` and `?`. A term without a key is a substring match
+//! on names and addresses.
 
 use peerage_model::guests::{Engine, State};
 use wildmatch::WildMatch;
 
-/// How long a target may be, in bytes.
+/// Maximum length of a selector, in bytes.
 const TEXT_BYTES_MAX: usize = 1024;
 
-/// What a term is about.
+/// The attribute that a selector term matches on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each is named by its word")]
 pub enum Key {
@@ -52,13 +53,14 @@ const OF_NODES: &[(&str, Key)] = &[
 
 const NODE_STATES: [&str; 6] = ["alive", "suspect", "down", "left", "removed", "maintenance"];
 
-/// What a target can pick.
+/// An item that a selector can match.
 pub trait Subject {
-    /// Whether one of its values for a key fits; without a key, one of the texts by which people look for it.
+    /// Returns whether any of the item's values for `key` satisfies `fits`. Without a key, tests
+    /// the values used for free-text search.
     fn has(&self, key: Option<Key>, fits: &dyn Fn(&str) -> bool) -> bool;
 }
 
-/// A choice of nodes or of guests.
+/// A parsed node or guest selector.
 #[derive(Debug, Clone, Default)]
 pub struct Target(Vec<Term>);
 
@@ -69,10 +71,10 @@ struct Term {
 }
 
 impl Target {
-    /// Reads a choice of guests.
+    /// Parses a guest selector.
     ///
     /// # Errors
-    /// A key or a value is misspelt. It would silently pick nothing otherwise.
+    /// A key or value is misspelt, which would otherwise silently match nothing.
     pub fn of_guests(text: &str) -> Result<Self, String> {
         Self::read(text, OF_GUESTS, |key, value| match key {
             Key::Engine => value.parse().map(|engine: Engine| engine.word().to_owned()),
@@ -82,10 +84,10 @@ impl Target {
         })
     }
 
-    /// Reads a choice of nodes.
+    /// Parses a node selector.
     ///
     /// # Errors
-    /// As [`of_guests`](Self::of_guests).
+    /// As for [`of_guests`](Self::of_guests).
     pub fn of_nodes(text: &str) -> Result<Self, String> {
         Self::read(text, OF_NODES, |key, value| match key {
             Key::State => one_of("state", value, &NODE_STATES),
@@ -93,12 +95,12 @@ impl Target {
         })
     }
 
-    /// Whether all terms fit.
+    /// Returns whether `subject` matches all terms.
     pub fn picks(&self, subject: &impl Subject) -> bool {
         self.0.iter().all(|term| subject.has(term.key, &|text| term.fits(text)))
     }
 
-    /// Whether guests of this node can fit, so that the node is worth asking.
+    /// Returns whether guests of this node can match, so that the node needs to be queried.
     pub fn may_pick_on(&self, name: &str, id: &str, tags: &[String]) -> bool {
         self.0.iter().all(|term| match term.key {
             Some(Key::Node) => term.fits(name) || term.fits(id),
@@ -107,15 +109,15 @@ impl Target {
         })
     }
 
-    /// The nodes that it names without `*` and `?`.
+    /// Returns the nodes that the selector names without wildcards.
     pub fn named_nodes(&self) -> impl Iterator<Item = String> {
         let terms = self.0.iter().filter(|term| term.key == Some(Key::Node));
         let names = terms.flat_map(|term| &term.values).map(WildMatch::pattern);
         names.filter(|name| !name.contains(['*', '?']))
     }
 
-    /// Whether it has terms, and each has a key. A command that changes things takes no other: a part of a name fits
-    /// more than people expect.
+    /// Returns whether the selector is non-empty and every term has a key. Mutating commands
+    /// require this, because a substring matches more than users expect.
     pub fn is_explicit(&self) -> bool {
         !self.0.is_empty() && self.0.iter().all(|term| term.key.is_some())
     }
@@ -129,7 +131,7 @@ impl Target {
             return Err(format!("a target has at most {TEXT_BYTES_MAX} bytes"));
         }
         let term = |word: &str| {
-            // A MAC address and an IPv6 address have colons, too, but only hex digits before them.
+            // MAC and IPv6 addresses contain colons too, but with only hex digits before them.
             let is_key = |(key, _): &(&str, &str)| {
                 key.bytes().all(|b| b.is_ascii_alphabetic() || b == b'-')
                     && !key.bytes().all(|b| b.is_ascii_hexdigit())

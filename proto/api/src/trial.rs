@@ -1,4 +1,5 @@
-//! Trials: changes of the settings that take themselves back unless somebody confirms them.
+//! Confirmed commit for settings: trial changes are reverted automatically unless they are
+//! confirmed.
 
 use std::time::Duration;
 
@@ -10,18 +11,19 @@ pub use super::settings::Tried;
 use super::settings::{WriteOutcome, waiting};
 use super::{Method, Operation, Span, Wait, Whole};
 
-/// Makes what is tried in a document stay.
+/// Confirms the trial changes of a document, making them permanent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ConfirmTrial {
-    /// Where the document is.
+    /// The document's path.
     #[schemars(example = "network/zone/lan")]
     pub path: String,
-    /// Only if the document's `etag` still is this one: what was tried since then would stay, too.
+    /// Confirms only if the document still has this `etag`. Otherwise newer trial changes would be
+    /// confirmed too.
     pub if_match: Option<String>,
-    /// On how many nodes the change must be before the answer.
+    /// How many nodes must have the change before the response is sent.
     pub wait: Wait,
-    /// How long to wait for that; `None` is ten seconds.
+    /// Timeout for that wait; `None` is ten seconds.
     pub timeout: Option<Span>,
 }
 

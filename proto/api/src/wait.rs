@@ -1,4 +1,4 @@
-//! How many nodes a write waits for, and how many it reached.
+//! Write concern: how many nodes a write waits for, and how many it reached.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,7 +8,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 
-/// On how many nodes a write must be before it returns. This node always counts as one.
+/// How many nodes must have a write before it returns. This node always counts as one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Wait {
     /// On this node's disk only.
@@ -23,8 +23,8 @@ pub enum Wait {
 }
 
 impl Wait {
-    /// On how many of `of` nodes the write must be; never fewer than one. A caller may ask for more
-    /// nodes than there are, and the wait is then not met.
+    /// Returns how many of `of` nodes must have the write; at least one. The result may exceed
+    /// `of`, in which case the wait cannot be met.
     pub fn needed(self, of: u32) -> u32 {
         match self {
             Self::Local => 1,
@@ -35,7 +35,7 @@ impl Wait {
     }
 }
 
-/// The text is neither a word nor a number of nodes.
+/// The string is not `local`, `majority`, `all` or a positive number.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("local, majority, all or a number of nodes was expected, not {0:?}")]
 pub struct WaitError(String);
@@ -114,18 +114,17 @@ impl JsonSchema for Wait {
 /// How many nodes a write reached while its caller waited.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WaitOutcome {
-    /// What was asked for.
+    /// The requested number of nodes.
     pub wanted: Wait,
-    /// On how many nodes the write is known to be, this one included.
+    /// How many nodes are known to have the write, including this one.
     pub reached: u32,
-    /// How many members there are that are not removed, this one included.
+    /// The number of members that are not removed, including this one.
     pub of: u32,
-    /// Whether `reached` is as many as were asked for.
+    /// Whether `reached` satisfies the request.
     pub met: bool,
-    /// The names of the members that have not confirmed it yet.
+    /// The names of the members that have not acknowledged the write yet.
     pub missing: Vec<String>,
-    /// Why they have not, as far as this node knows, each with the member's name and what the
-    /// operator can do.
+    /// The known reasons for that, each with the member's name and what the operator can do.
     #[serde(default)]
     pub reasons: Vec<String>,
 }

@@ -1,67 +1,66 @@
-//! Finds out whether large packets get through to a peer that answers.
+//! MTU black-hole detection: finds out whether large packets reach a responsive peer.
 //!
-//! A path may take small packets and lose all large ones, for example because a tunnel was put on
-//! the way, or an MTU was set too low. QUIC cannot make its full packets smaller than 1,200 bytes
-//! (RFC 9000, section 14). So on such a path probes and confirmations pass, while data that fills a
-//! packet is sent again for ever. Worse, QUIC puts small data into the same packets, so that in the
-//! end no data arrives, although both peers are well.
+//! A path may deliver small packets and drop all large ones, for example because of a tunnel or a
+//! misconfigured MTU. QUIC cannot shrink its full-size packets below 1,200 bytes (RFC 9000, section
+//! 14). On such a path probes and ACKs pass, while data that fills a packet is retransmitted
+//! forever. Worse, QUIC coalesces small data into the same packets, so eventually no data arrives
+//! although both peers are healthy.
 //!
-//! [`Watch`] finds that large data stands still. Then all large data is taken back, and each of the
-//! [`Trials`] sends something small alone, and then something large. If the small data arrives each
-//! time and the large data never does, for long enough, the size is the cause. A path that is slow,
-//! that loses a share of its packets, or that was silent as a whole, lets something large through
-//! sooner or later. Then large data is sent again at once.
+//! [`Watch`] detects that large data has stalled. All large transfers are then cancelled, and
+//! [`Trials`] schedules probes, each a small message on its own followed by a large one. If for
+//! long enough the small one always arrives and the large one never does, size is the cause. A path
+//! that is slow, lossy or temporarily down delivers a large message sooner or later, and large
+//! transfers then resume immediately.
 
 use std::time::Duration;
 
 use peerage_types::backoff::Backoff;
 
-/// A packet of this many bytes of UDP or more counts as large. QUIC's smallest full packet has
-/// 1,200 bytes, and an implementation leaves a few of them free.
+/// UDP size in bytes from which a packet counts as large. QUIC's smallest full-size packet is 1,200
+/// bytes, and implementations leave a few of them unused.
 pub const LARGE_BYTES: u64 = 1184;
 
-/// For how long the peer counts as audible after a packet of it arrived.
+/// How long the peer counts as active after a packet from it arrives.
 const HEARD_FOR: Duration = Duration::from_millis(400);
 
-/// It is told that nothing large gets through when a small message arrived and the large one after
-/// it did not, this many times in a row and for this long.
+/// A black hole is reported after this many consecutive probes in which only the small message
+/// arrived, and no sooner than `TIME_MIN`.
 const FAILURES_MIN: u32 = 3;
 const TIME_MIN: Duration = Duration::from_secs(5);
 
-/// The first and the longest wait between two trials.
+/// Initial and maximum delay between probes.
 const TRIAL_WAIT: Duration = Duration::from_secs(2);
 const TRIAL_WAIT_MAX: Duration = Duration::from_secs(10);
 const BETWEEN_TRIALS: Backoff = Backoff::new(TRIAL_WAIT, TRIAL_WAIT_MAX);
 
-/// How many trials follow each other after the first wait, before it grows.
+/// Number of probes at the initial delay before the backoff grows.
 const TRIALS_QUICK: u32 = 4;
 
-/// Large packets are on their way, and none of them is confirmed yet. All times in this module are
-/// of one clock that never goes back.
+/// A period in which large packets are in flight and none has been acknowledged. All times in this
+/// module are monotonic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wait {
-    /// Since when they are on their way.
+    /// When the period began.
     pub since: Duration,
 }
 
-/// Watches one [`Wait`] after the other, and finds out which of them stands still.
+/// Observes successive [`Wait`]s and detects one that has stalled.
 #[derive(Debug, Default)]
 pub struct Watch {
     wait: Option<Wait>,
-    /// When [`Watch::look`] was called last, and how many packets of the peer had arrived by then.
+    /// The time of the last [`Watch::look`] call, and the number of packets received by then.
     looked: Duration,
     heard: u64,
-    /// When a new packet of the peer was last noticed.
+    /// When a new packet from the peer was last seen.
     heard_at: Option<Duration>,
-    /// For how much of the time of this wait the peer was audible.
+    /// How long the peer has been active during the current period.
     audible: Duration,
 }
 
 impl Watch {
-    /// Looks at the present wait, when `heard` packets have arrived from the peer so far. Answers
-    /// whether it stands still: no large packet was confirmed for longer than `patience`, while the
-    /// peer was audible. Time in which no packet arrives from the peer does not count, since then
-    /// the path as a whole is silent.
+    /// Returns whether large data has stalled: no large packet was acknowledged for longer than the
+    /// timeout while the peer was active. Takes the total number of packets received from the peer.
+    /// Time without any packet does not count, because then the whole path is down.
     pub fn look(
         &mut self,
         now: Duration,
@@ -74,7 +73,7 @@ impl Watch {
             return false;
         };
         if self.wait != wait {
-            // The peer confirmed what was sent before, so it was heard until now.
+            // The peer acknowledged the previous data, so it was active until now.
             let audible = now.saturating_sub(current.since).min(HEARD_FOR);
             *self = Self { wait, looked: now, heard, heard_at: Some(now), audible };
             return audible > patience;
@@ -91,7 +90,7 @@ impl Watch {
     }
 }
 
-/// The trials for a peer to which nothing large is sent any more, since large data stood still.
+/// Probe state for a peer to which large transfers are suspended after a stall.
 #[derive(Debug)]
 pub struct Trials {
     since: Duration,
@@ -101,13 +100,13 @@ pub struct Trials {
 }
 
 impl Trials {
-    /// No trial was made yet; nothing large has got through since then.
+    /// Starts probing. No large packet has arrived since `since`.
     pub fn new(since: Duration) -> Self {
         Self { since, count: 0, failures: 0, told: false }
     }
 
-    /// A trial failed: the large message did not arrive. `small_arrived` is whether the small one
-    /// before it did. Answers `true` once, when it is to be told that nothing large gets through.
+    /// Records a probe whose large message was lost; `small_arrived` is whether the preceding small
+    /// one arrived. Returns `true` once, when the black hole should be reported.
     pub fn failed(&mut self, now: Duration, small_arrived: bool) -> bool {
         self.count = self.count.saturating_add(1);
         // If the small message did not arrive either, the size is not the cause.
@@ -118,12 +117,12 @@ impl Trials {
         is_news
     }
 
-    /// Whether no trial failed so far.
+    /// Whether no probe has failed yet.
     pub fn is_first(&self) -> bool {
         self.count == 0
     }
 
-    /// How long to wait before the next trial.
+    /// Returns the delay before the next probe.
     pub fn wait(&self) -> Duration {
         BETWEEN_TRIALS.wait(self.count.saturating_sub(TRIALS_QUICK))
     }
@@ -142,8 +141,8 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    /// When a watch says that a wait stands still. For each moment, in milliseconds, `waits` tells
-    /// since when large packets wait, and `heard` how many packets have arrived.
+    /// Returns the time in milliseconds at which the detector reports a stall. The closures map a
+    /// time to the start of the unacknowledged period and to the number of packets received.
     fn stands_still(
         until: u64,
         waits: impl Fn(u64) -> Option<u64>,
@@ -173,8 +172,8 @@ mod tests {
     #[test]
     fn a_path_that_is_silent_as_a_whole_does_not_stand_still_for_its_size() {
         assert_eq!(stands_still(60_000, |_| Some(0), |_| 7), None);
-        // Half a minute of silence; then the large packets are confirmed soon after the peer is
-        // heard.
+        // After half a minute of silence, the large packets are acknowledged soon after the peer is
+        // active again.
         let waits = |at| (at < 30_200).then_some(0);
         assert_eq!(stands_still(60_000, waits, |at| at.saturating_sub(30_000) / 100), None);
     }
@@ -212,9 +211,8 @@ mod tests {
     }
 
     proptest! {
-        /// A link that loses a share of all packets: large ones are sent every 100 ms, and each
-        /// that arrives is confirmed. The watch says that the link stands still only after so many
-        /// losses in a row.
+        /// On a link with random loss and a large packet every 100 ms, a stall is reported only
+        /// after enough consecutive losses to fill the timeout.
         #[test]
         fn a_link_that_loses_a_quarter_stands_still_for_no_single_loss(seed in any::<u64>()) {
             let mut state = seed | 1;
@@ -235,8 +233,8 @@ mod tests {
             }
         }
 
-        /// Whatever the trials show, nothing is told before [`TIME_MIN`], or with fewer failures in
-        /// a row than [`FAILURES_MIN`].
+        /// No probe sequence causes a report before [`TIME_MIN`], or with fewer than
+        /// [`FAILURES_MIN`] consecutive failures.
         #[test]
         fn nothing_is_told_too_soon(trials in prop::collection::vec((0u64..4_000, any::<bool>()), 0..50)) {
             let (mut rule, mut now, mut in_a_row) = (Trials::new(ms(0)), 0, 0);

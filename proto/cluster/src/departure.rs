@@ -1,8 +1,8 @@
-//! What is lost when a node leaves: changes that no other node holds.
+//! Data-loss check before a node leaves: finds changes that no other node has stored.
 //!
-//! A node that leaves puts its data aside, and no other node asks it for that data any more. If
-//! another member has just confirmed that all of it is on its own disk, nothing is lost. If no
-//! member has, the operator is told what would be lost, and has to confirm.
+//! A leaving node archives its data, and no peer can fetch it afterwards. Nothing is lost if
+//! another member has just confirmed that it has all of it on disk. Otherwise the operator is shown
+//! what would be lost and must confirm.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,43 +12,43 @@ use peerage_types::id::NodeId;
 
 use crate::roster::Roster;
 
-/// How many names a sentence lists.
+/// Maximum number of names listed in a message.
 const NAMED_MAX: usize = 5;
 
-/// Why no other member is known to hold what the node holds.
+/// Why no other member is known to have this node's data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Lacking {
     /// There is no other member.
     Last,
-    /// There are other members, and this node reaches none of them.
+    /// No other member is reachable.
     Unreached {
         /// Their names.
         away: Vec<String>,
     },
-    /// This node reaches other members, and none of them confirmed in time that it holds the data.
+    /// Other members are reachable, but none confirmed in time that it has the data.
     Unconfirmed {
         /// The names of the members that were asked.
         asked: Vec<String>,
     },
 }
 
-/// What would be lost if the node left now. Prints as a sentence.
+/// The data that would be lost if the node left now. Displays as a sentence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loss {
-    /// The Data Center's name.
+    /// The cluster name.
     pub datacenter: String,
     /// Why it would be lost.
     pub lacking: Lacking,
     /// How many documents the node holds.
     pub documents: usize,
-    /// Those of these documents with changes that were seen on no other node.
+    /// The documents with changes that are not known to be on any other node.
     pub unseen: BTreeSet<Path>,
 }
 
 impl Loss {
-    /// What would be lost if the node with this replica left now; `None` where another member has
-    /// `confirmed` that it holds all of it. `reached` are the members that can be asked, and `seen`
-    /// is what any other node was ever known to hold.
+    /// Computes what would be lost if this replica's node left now, or `None` if another member has
+    /// `confirmed` that it has everything. `reached` lists the reachable members, and `seen` is the
+    /// version vector of everything known to be on another node.
     pub fn of(
         replica: &Replica,
         reached: &[NodeId],
@@ -78,7 +78,7 @@ impl Loss {
         })
     }
 
-    /// What the operator can do.
+    /// Returns a hint on what the operator can do.
     pub fn hint(&self) -> String {
         let first = match self.lacking {
             Lacking::Last => "`peerage settings export > FILE` keeps the settings",
@@ -128,7 +128,7 @@ fn counted(n: usize, noun: &str) -> String {
     format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }
 
-/// The first few names, and how many more there are.
+/// Formats the first few names and the number of remaining ones.
 fn listed(names: &[String]) -> String {
     let more = names.len().saturating_sub(NAMED_MAX);
     let shown = names[..names.len() - more].join(", ");
@@ -163,7 +163,7 @@ mod tests {
         write(replica, path.parse().unwrap(), Edit { set, ..Edit::default() });
     }
 
-    /// The replica of `pve-1` in a Data Center of so many members.
+    /// Builds the replica of `pve-1` in a cluster with `members` members.
     fn member_of(members: u8) -> Replica {
         let mut replica = Replica::new(DataCenterId([1; 16]), key(1), Limits::default());
         write(&mut replica, datacenter_path(), Roster::founding("north", 1));

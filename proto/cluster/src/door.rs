@@ -1,12 +1,11 @@
-//! Bounds for callers that have not yet shown who they are, and what members and newcomers keep
-//! although other callers use these bounds up.
+//! Pre-authentication limits, with capacity reserved for members and for new sources.
 //!
-//! A caller costs a node about half a millisecond of CPU for the handshake, and a place until it
-//! has shown who it is. Handshakes and places are bounded for each source first, and only then for
-//! all sources together, so that no source keeps others out. Where many sources use up the common
-//! bound, a source that has hardly called yet goes before those that call again and again. A
-//! [`Source`] is an IPv4 address or an IPv6 /64, the smallest part that one host may have for
-//! itself (RFC 6177).
+//! An unauthenticated peer costs about half a millisecond of CPU for the handshake, and a slot
+//! until it authenticates. Handshakes and slots are limited per source first and globally second,
+//! so that no single source can lock others out. When many sources exhaust the global limit, a
+//! source that has rarely connected takes priority over those that connect repeatedly. A [`Source`]
+//! is an IPv4 address or an IPv6 /64, the smallest prefix that one host may have to itself (RFC
+//! 6177).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,48 +14,45 @@ use std::time::Duration;
 
 use peerage_types::allowance::{Allowance, Bucket};
 
-/// Handshakes that one source may begin in one second, and at once after a pause.
+/// Handshake rate limit per source.
 pub const PER_SOURCE: Allowance = Allowance { per_second: 100.0, burst: 300.0 };
 
-/// Handshakes that all sources may begin together in one second, and at once after a pause. Sources
-/// where members are reached have an allowance of the same size in addition.
+/// Global handshake rate limit. Sources at members' addresses share a second limit of the same
+/// size.
 pub const IN_ALL: Allowance = Allowance { per_second: 400.0, burst: 1000.0 };
 
-/// Handshakes that each source may begin although strangers have used up [`IN_ALL`], so that a
-/// source that has hardly called yet is let in as long as [`FIRST_IN_ALL`] lasts.
+/// Per-source rate limit on the reserve for new sources. It admits a source that has rarely
+/// connected even when [`IN_ALL`] is exhausted, as long as [`FIRST_IN_ALL`] lasts.
 pub const FIRST_PER_SOURCE: Allowance = Allowance { per_second: 0.1, burst: 4.0 };
 
-/// Such handshakes of all sources together.
+/// Global rate limit on the reserve for new sources.
 pub const FIRST_IN_ALL: Allowance = Allowance { per_second: 100.0, burst: 1000.0 };
 
-/// How many connections may be open at once of callers that have not shown who they are. A
-/// connection that was closed counts until QUIC has forgotten it. That takes three probe timeouts
-/// (RFC 9000, section 10.2), so the caller decides how long, by how slowly it answers. Each connection
-/// costs some 65 kB of memory.
+/// Maximum number of unauthenticated connections, at about 65 kB of memory each. A closed
+/// connection counts until QUIC has drained it. That takes three probe timeouts (RFC 9000, section
+/// 10.2), which the peer can stretch by responding slowly.
 pub const OPEN_MAX: usize = 384;
 
-/// How many of these connections are kept for sources that have hardly called yet.
+/// Number of the [`OPEN_MAX`] connections reserved for sources that have rarely connected.
 pub const OPEN_FOR_FIRST: usize = 96;
 
-/// The same bound for callers from sources where members are reached. It is higher, since all members
-/// may start at once.
+/// Maximum number of unauthenticated connections from members' addresses. Higher than [`OPEN_MAX`],
+/// because all members may start at once.
 pub const OPEN_OF_MEMBERS_MAX: usize = 1024;
 
-/// While this many connections are open, one network may have no more than [`OPEN_EACH_MAX`]: a few
-/// networks cannot use up what is left. A network is an IPv4 address or an IPv6 /48, the largest part
-/// that one site usually has (RFC 6177).
+/// Number of open connections from which each network is limited to [`OPEN_EACH_MAX`], so that a
+/// few networks cannot use up the rest. A network is an IPv4 address or an IPv6 /48, the largest
+/// prefix that one site usually has (RFC 6177).
 pub const OPEN_CROWDED: usize = 256;
 
 /// See [`OPEN_CROWDED`].
 pub const OPEN_EACH_MAX: usize = 8;
 
-/// How many sources are remembered with an allowance of their own. Where there are more, the
-/// sources that have most of their allowance left are forgotten first, since they lose nothing when
-/// they get a new one.
+/// Maximum number of sources with their own token buckets. The fullest buckets are evicted first,
+/// because those sources lose nothing by getting new ones.
 pub const SOURCES_MAX: usize = 4096;
 
-/// Where a caller comes from: the smallest part of the address space that one host may have for
-/// itself.
+/// The origin of a connection: the smallest address range that one host may have to itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Source {
     /// An IPv4 address.
@@ -66,7 +62,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// What one site has for itself: an IPv4 address, or the first 48 bits of an IPv6 address.
+    /// Returns the site's network: the IPv4 address, or the IPv6 /48.
     pub fn network(self) -> Self {
         match self {
             Self::V4(_) => self,
@@ -98,7 +94,7 @@ impl From<IpAddr> for Source {
     }
 }
 
-/// What one source has left.
+/// The token buckets of one source.
 #[derive(Debug, Clone, Copy)]
 struct Own {
     all: Bucket,
@@ -115,14 +111,14 @@ impl Own {
         self.first.refill(FIRST_PER_SOURCE, now);
     }
 
-    /// How much of both allowances is left, as the sum of the two shares.
+    /// Returns the sum of the two buckets' fill ratios.
     fn share(&self) -> f64 {
         self.all.share(PER_SOURCE) + self.first.share(FIRST_PER_SOURCE)
     }
 }
 
-/// Bounds how many handshakes begin: of each source, of all sources together, and of sources where
-/// members are reached; and how many connections are open of callers that have not shown who they are.
+/// Limits the handshake rate (per source, globally, and for members' addresses) and the number of
+/// unauthenticated connections.
 #[derive(Debug)]
 pub struct Handshakes {
     sources: BTreeMap<Source, Own>,
@@ -133,7 +129,7 @@ pub struct Handshakes {
     open_of_members: Open,
 }
 
-/// The connections that are open of callers that have not shown who they are, by their networks.
+/// Counts of open unauthenticated connections, by network.
 #[derive(Debug, Default)]
 struct Open {
     /// Invariant: the sum of `of_network`.
@@ -142,7 +138,7 @@ struct Open {
 }
 
 impl Open {
-    /// Whether one more connection of this source may be open, where there may be so many.
+    /// Whether `source` may open another connection under a total limit of `most`.
     fn has_room(&self, source: Source, most: usize) -> bool {
         let own = self.of_network.get(&source.network()).copied().unwrap_or(0);
         self.all < most && (self.all < OPEN_CROWDED || own < OPEN_EACH_MAX)
@@ -164,17 +160,17 @@ impl Open {
     }
 }
 
-/// Which callers a connection counts to, until its caller has shown who it is.
+/// The quota that a connection is charged to until it authenticates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Among {
-    /// Callers from anywhere.
+    /// Connections from any source.
     Strangers,
-    /// Callers from where members are reached.
+    /// Connections from members' addresses.
     Members,
 }
 
 impl Handshakes {
-    /// The bounds when no caller has come yet.
+    /// Creates a limiter with full buckets.
     pub fn new(now: Duration) -> Self {
         let full = Bucket::full(IN_ALL, now);
         let first = Bucket::full(FIRST_IN_ALL, now);
@@ -188,9 +184,9 @@ impl Handshakes {
         }
     }
 
-    /// Lets one more handshake of this source begin now, and counts its connection as open until
-    /// [`Handshakes::end`] is called for it; `None` where it is one too many. `is_members` tells
-    /// whether a member is reached at this source; it is called only where that matters.
+    /// Admits a handshake from `source` and counts its connection as open until
+    /// [`Handshakes::end`]. Returns `None` if a limit is reached. `is_members` reports whether a
+    /// member has an address at this source, and is called only if needed.
     pub fn begin(
         &mut self,
         source: Source,
@@ -228,7 +224,7 @@ impl Handshakes {
         Some(among)
     }
 
-    /// QUIC has forgotten a connection that began here, or its caller has shown who it is.
+    /// Releases a connection, after it has authenticated or QUIC has drained it.
     pub fn end(&mut self, source: Source, among: Among) {
         self.open(among).leave(source);
     }
@@ -240,9 +236,9 @@ impl Handshakes {
         }
     }
 
-    /// Whether half of a burst is used up, by all sources or by this one, or a quarter of the
-    /// connections that may be open. Then a caller should first show that it receives packets at the address that it claims (RFC 9000, section 8.1.2),
-    /// so that a caller that forges the address of another host uses up no more than that half.
+    /// Whether to require address validation (RFC 9000, section 8.1.2): half of the global or this
+    /// source's burst is used, or a quarter of the connections. A peer that spoofs another host's
+    /// address can therefore use up no more than that half.
     pub fn is_crowded(&self, source: Source) -> bool {
         let own = self.sources.get(&source);
         self.strangers.share(IN_ALL) < 0.5
@@ -250,7 +246,7 @@ impl Handshakes {
             || self.open_of_strangers.all + self.open_of_members.all >= OPEN_MAX / 4
     }
 
-    /// Makes room for new sources: forgets the half of them that has most of its allowance left.
+    /// Evicts the half of the sources that have the fullest buckets.
     fn forget_the_calm(&mut self, now: Duration) {
         self.sources.values_mut().for_each(|own| own.refill(now));
         let mut left: Vec<f64> = self.sources.values().map(Own::share).collect();
@@ -260,12 +256,12 @@ impl Handshakes {
     }
 }
 
-/// Places for callers that have not shown who they are. Where all are taken, a newcomer is given
-/// the oldest place of the sources that hold most places, unless its own source holds as many. So
-/// many sources that hold one place each do not keep others out: each keeps its place for the time
-/// in which all places are filled anew. In one second [`IN_ALL`] and [`FIRST_IN_ALL`] let 500
-/// handshakes of strangers begin, and after a pause their bursts at once. That could take all
-/// places again and again, so members have places of their own.
+/// Slots for unauthenticated peers. When all are in use, a new peer evicts the oldest slot of the
+/// sources that hold the most, unless its own source holds as many. Many sources with one slot each
+/// therefore cannot lock others out: each keeps its slot only until all slots have turned over.
+///
+/// [`IN_ALL`] and [`FIRST_IN_ALL`] allow 500 handshakes per second, plus their bursts. That could
+/// turn the slots over continuously, so members have separate slots.
 #[derive(Debug)]
 pub struct Places {
     most: usize,
@@ -274,28 +270,28 @@ pub struct Places {
     of_source: BTreeMap<Source, usize>,
 }
 
-/// A place that was taken.
+/// An acquired slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Taken {
-    /// The number of the place; a place that was taken later has a larger one.
+    /// The slot's ID. IDs increase in order of acquisition.
     pub place: u64,
-    /// The place that was given up for it.
+    /// The slot that was evicted for this one.
     pub instead_of: Option<u64>,
 }
 
 impl Places {
-    /// No place of `most` is taken.
+    /// Creates `most` free slots.
     pub fn new(most: usize) -> Self {
         Self { most, next: 0, taken: BTreeMap::new(), of_source: BTreeMap::new() }
     }
 
-    /// How many places are taken.
+    /// Returns the number of slots in use.
     pub fn taken(&self) -> usize {
         self.taken.len()
     }
 
-    /// Takes a place for a caller of this source; `None` where all are taken and no source holds
-    /// more of them than this one.
+    /// Acquires a slot for `source`. Returns `None` if all are in use and no source holds more than
+    /// this one.
     pub fn take(&mut self, source: Source) -> Option<Taken> {
         let mut instead_of = None;
         if self.taken.len() >= self.most {
@@ -316,7 +312,7 @@ impl Places {
         Some(Taken { place, instead_of })
     }
 
-    /// Gives a place up. Nothing happens if it was given up already.
+    /// Releases a slot. Does nothing if it is already released.
     pub fn leave(&mut self, place: u64) {
         let Some(source) = self.taken.remove(&place) else { return };
         if let Some(held) = self.of_source.get_mut(&source) {
@@ -344,7 +340,7 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    /// Begins a handshake, and is gone at once.
+    /// Begins a handshake and ends it immediately. Returns whether it was admitted.
     fn shakes(
         handshakes: &mut Handshakes,
         source: Source,
@@ -358,8 +354,8 @@ mod tests {
         begun.is_some()
     }
 
-    /// A caller chooses how long QUIC remembers a connection that was closed: 2,000 that came at once,
-    /// or 400 a second, were all remembered, and an agent grew by 58 MB.
+    /// The peer controls how long QUIC keeps a closed connection. Without the limit, 2,000 at once
+    /// or 400 per second grow an agent by 58 MB.
     #[test]
     fn connections_of_strangers_are_bounded_until_quic_has_forgotten_them() {
         let mut handshakes = Handshakes::new(at(0));
@@ -376,8 +372,8 @@ mod tests {
         assert!(handshakes.begin(source(5_002), || false, at(0)).is_none());
     }
 
-    /// Forged addresses hold their connections open for as long as they make a round trip seem, and
-    /// give their places up at once: nobody was asked to show that it receives at its address.
+    /// Spoofed sources can hold connections open by faking a long round trip while releasing their
+    /// slots immediately, so open connections must trigger address validation too.
     #[test]
     fn where_a_quarter_of_the_connections_is_open_a_caller_shows_its_address_first() {
         let mut handshakes = Handshakes::new(at(0));
@@ -429,8 +425,7 @@ mod tests {
         assert_ne!(of("::"), Source::from(IpAddr::V6(Ipv6Addr::from([1; 16]))));
     }
 
-    /// All sources shared one allowance of 400 handshakes a second, and one address used all of it
-    /// up.
+    /// One address must not be able to exhaust the global limit of 400 handshakes per second.
     #[test]
     fn one_source_cannot_use_up_what_all_have() {
         let mut handshakes = Handshakes::new(at(0));
@@ -454,7 +449,7 @@ mod tests {
         assert!(handshakes.sources.len() <= SOURCES_MAX);
     }
 
-    /// 200 addresses used up the common allowance, and a joiner with an invitation was turned away.
+    /// 200 addresses that exhaust the global limit must not lock out a joiner with an invitation.
     #[test]
     fn who_has_hardly_come_yet_goes_before_many_that_come_again_and_again() {
         let mut handshakes = Handshakes::new(at(0));
@@ -499,8 +494,7 @@ mod tests {
         assert_eq!(of(&mut places, 5).unwrap().instead_of, None);
     }
 
-    /// Where as many addresses as there are places held one place each, no other caller ever got
-    /// one.
+    /// Sources that fill all slots with one each must not lock out everyone else.
     #[test]
     fn where_each_source_holds_one_place_the_oldest_is_given_to_a_newcomer() {
         let mut places = Places::new(4);

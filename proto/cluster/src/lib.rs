@@ -1,5 +1,5 @@
-//! Cluster membership and the peer protocol: the member list, invitations and joining, the keys of
-//! secrets, the messages between nodes, and the decisions on when to dial and whom to accept.
+//! Cluster membership and the peer protocol: the roster, invitations and joining, encryption keys
+//! for secrets, the messages between nodes, and the dialing and peer authentication policies.
 
 pub mod admission;
 pub mod bulk;

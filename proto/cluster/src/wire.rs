@@ -1,10 +1,10 @@
-//! What two nodes tell each other over QUIC before other modules take over: which protocol they
-//! speak, which node each is, what a stream carries, and why a connection or a stream was closed.
+//! The QUIC wire protocol shared by all modules: protocol negotiation, the hello exchange, stream
+//! kinds, and close and reset codes.
 //!
 //! A connection between members starts with one exchange on the dialler's first stream: its
-//! [`Hello`], and the acceptor's [`Answer`]. After that each stream starts with one byte, its
-//! [`StreamKind`]. All this is read before the other side is trusted, so every field is bounded,
-//! and a reader skips what it does not know.
+//! [`Hello`], and the acceptor's [`Answer`]. Every later stream starts with a one-byte
+//! [`StreamKind`]. All of this is parsed before the peer is trusted, so every field is bounded.
+//! Unknown fields are skipped.
 
 mod detour;
 #[cfg(test)]
@@ -27,42 +27,42 @@ pub use twin::TwinWord;
 
 use detour::DETOUR_BYTES_MAX;
 
-/// The application protocol (ALPN, RFC 7301) between members.
+/// The ALPN protocol ID (RFC 7301) between members.
 pub const ALPN_MEMBER: &[u8] = b"peerage/1";
 
-/// The application protocol of a node that asks to be admitted, and of the seed's dial-back.
+/// The ALPN protocol ID for joining, and for the seed's dial-back.
 pub const ALPN_JOIN: &[u8] = b"peerage-join/1";
 
-/// The version of the protocol between members. It grows with a change that an older node could not
-/// follow. A field or a stream kind that an older node may ignore is no such change.
+/// The peer protocol version. Incremented only for incompatible changes, not for fields or stream
+/// kinds that older nodes can ignore.
 pub const WIRE_VERSION: u16 = 1;
 
-/// The oldest [`WIRE_VERSION`] that this node still speaks.
+/// The oldest [`WIRE_VERSION`] that this node supports.
 pub const WIRE_VERSION_OLDEST: u16 = 1;
 
-/// How long an encoded [`Hello`] or [`Answer`] may be.
+/// Maximum size of an encoded [`Hello`] or [`Answer`], in bytes.
 pub const HELLO_BYTES_MAX: usize = 64 * 1024;
 
-/// How many bytes the changes that a hello or a refusal shows may take together.
+/// Maximum total size of the changes in a hello or refusal, in bytes.
 pub const PROOF_BYTES_MAX: usize = HELLO_BYTES_MAX - 8 * 1024;
 
-/// How long a node's name in a hello may be.
+/// Maximum length of the node name in a hello, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// How long [`Hello::machine`] may be.
+/// Maximum length of [`Hello::machine`], in bytes.
 pub const MACHINE_BYTES_MAX: usize = 64;
 
-/// How long the digest of a replica may be.
+/// Maximum length of a replica digest, in bytes.
 pub const DIGEST_BYTES_MAX: usize = 64;
 
-/// How long a version of an agent may be, in bytes.
+/// Maximum length of an agent version, in bytes.
 pub const VERSION_BYTES_MAX: usize = 64;
 
-/// How long the message of a refusal or of a close may be; a longer one is cut.
+/// Maximum length of a refusal or close message, in bytes. Longer ones are truncated.
 pub const MESSAGE_BYTES_MAX: usize = 512;
 
-/// These changes as a hello or a refusal shows them. One that leaves no room for those behind it is
-/// left out, or the other side would read nothing at all: most peers need no proof.
+/// Encodes changes for a hello or refusal, giving priority to the last ones. A change that does not
+/// fit is omitted: an oversized hello would be rejected entirely, and most peers need no proof.
 pub fn proof(changes: &[SignedChange]) -> Vec<ByteBuf> {
     let mut room = PROOF_BYTES_MAX;
     let fits = |change: &ByteBuf| {
@@ -77,20 +77,20 @@ pub fn proof(changes: &[SignedChange]) -> Vec<ByteBuf> {
     shown
 }
 
-/// What each side of a connection between members says first. The sender's id is not in it: the
-/// connection's key tells the id.
+/// The first message from each side of a connection between members. The sender's ID is not
+/// included; it is the connection's TLS key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     /// The sender's [`WIRE_VERSION`].
     #[serde(rename = "v")]
     pub wire_version: u16,
-    /// The Data Center that the sender is a member of.
+    /// The sender's cluster.
     #[serde(rename = "dc")]
     pub datacenter: DataCenterId,
-    /// The sender's name as it knows it, at most [`NAME_BYTES_MAX`]; for people.
+    /// The sender's name, for display. At most [`NAME_BYTES_MAX`].
     #[serde(rename = "n", default)]
     pub name: String,
-    /// Grows with every start of the sender's agent: a higher one is a restart.
+    /// The sender's boot counter. A higher value means that its agent restarted.
     #[serde(rename = "b")]
     pub boot: u64,
     /// The sender's wall clock in milliseconds since 1970-01-01 UTC.
@@ -99,70 +99,69 @@ pub struct Hello {
     /// Where the sender can be reached, at most [`ADDRESSES_MAX`].
     #[serde(rename = "a", default, deserialize_with = "address::known")]
     pub addresses: Vec<Address>,
-    /// Signed changes that prove the sender's membership to a node that has not heard of it yet.
+    /// Signed changes that prove the sender's membership to a node that does not know it yet.
     #[serde(rename = "p", default)]
     pub proof: Vec<ByteBuf>,
-    /// The name of an older connection that the dialler gives up for this one. Each end derives
-    /// this name from the secrets of the older connection. Only a dialler's hello has it.
+    /// The ID of an older connection that the dialler replaces with this one. Both ends derive it
+    /// from that connection's secrets. Only set by the dialler.
     #[serde(rename = "s", default, skip_serializing_if = "Option::is_none")]
     pub supersedes: Option<u64>,
-    /// Whether the sender serves [`StreamKind::Detour`].
+    /// Whether the sender acts as a relay ([`StreamKind::Detour`]).
     #[serde(rename = "d", default)]
     pub carries: bool,
-    /// A number that the sender's agent drew at random when it started. It tells two hosts with one
-    /// key apart. `None` from a version that does not send it.
+    /// A random number chosen at agent start, which distinguishes two hosts with the same key.
+    /// `None` from older versions.
     #[serde(rename = "i", default)]
     pub instance: Option<u64>,
-    /// Which machine the sender runs on, as far as it can tell: a keyed hash of the host's machine
-    /// id, different in each Data Center. At most [`MACHINE_BYTES_MAX`].
+    /// Identifies the sender's machine: a keyed hash of its machine ID, different in each cluster.
+    /// At most [`MACHINE_BYTES_MAX`].
     #[serde(rename = "m", default)]
     pub machine: Option<ByteBuf>,
-    /// Whether the sender only asks which node is there, and closes the connection after the
-    /// answer.
+    /// Whether this is only an identity probe. The sender closes the connection after the response.
     #[serde(rename = "l", default)]
     pub only_looks: bool,
-    /// Another start with the receiver's key, which the sender has met: the receiver answers with
-    /// its [`TwinWord`] to it.
+    /// Another running agent with the receiver's key that the sender has seen. The receiver
+    /// responds with a [`TwinWord`] addressed to it.
     #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
     pub beside: Option<Start>,
-    /// The sender's word to the start that the other side has met.
+    /// The sender's duplicate-identity proof, addressed to the agent that the other side has seen.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
     pub word: Option<TwinWord>,
-    /// The digest of the sender's replica, at most [`DIGEST_BYTES_MAX`]. A node with the same
-    /// digest has nothing to catch up with. A version before this field does not send it.
+    /// The digest of the sender's replica, at most [`DIGEST_BYTES_MAX`]. Nodes with equal digests
+    /// need not sync. `None` from older versions.
     #[serde(rename = "h", default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
-    /// The version of the sender's agent, at most [`VERSION_BYTES_MAX`]; for people. A version
-    /// before this field does not send it.
+    /// The sender's agent version, for display. At most [`VERSION_BYTES_MAX`]. `None` from older
+    /// versions.
     #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
 }
 
-/// One start of an agent. If two agents with one key are alive at once, the one that started later
-/// has to stop.
+/// Identifies one run of an agent. If two agents with the same key run at once, the later one must
+/// stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Start {
-    /// Its boot number.
+    /// The boot counter.
     pub boot: u64,
-    /// Decides which start is the later one where two have the same boot number.
+    /// A random tie-breaker between equal boot counters.
     pub instance: u64,
 }
 
 impl Hello {
-    /// Which start of the sender's agent sent this; `None` from a version that does not tell.
+    /// Returns the sender's boot ID, or `None` if its version does not send one.
     pub fn start(&self) -> Option<Start> {
         self.instance.map(|instance| Start { boot: self.boot, instance })
     }
 
-    /// The hello's binary form.
+    /// Encodes the hello.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads a hello.
+    /// Decodes a hello.
     ///
     /// # Errors
-    /// [`DecodeError`], for bytes of any content and length, and for a field over its bound.
+    /// [`DecodeError`] if the input is malformed or a field exceeds its limit.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let hello: Self = codec::decode(bytes, HELLO_BYTES_MAX)?;
         hello.check()?;
@@ -178,28 +177,28 @@ impl Hello {
     }
 }
 
-/// What the acceptor of a connection answers to a [`Hello`].
+/// The acceptor's response to a [`Hello`].
 #[expect(clippy::large_enum_variant, reason = "one is read for each connection, and not kept")]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// The acceptor welcomes the dialler and introduces itself.
+    /// The connection is accepted, with the acceptor's own hello.
     #[serde(rename = "hello")]
     Hello(Hello),
-    /// The acceptor refuses, and closes the connection next.
+    /// The connection is refused and will be closed.
     #[serde(rename = "refusal")]
     Refusal(Refusal),
 }
 
 impl Answer {
-    /// The answer's binary form.
+    /// Encodes the response.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads an answer; a refusal's message is cut to its bound.
+    /// Decodes a response, truncating an overlong refusal message.
     ///
     /// # Errors
-    /// [`DecodeError`], for bytes of any content and length, and for a field over its bound.
+    /// [`DecodeError`] if the input is malformed or a field exceeds its limit.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut answer: Self = codec::decode(bytes, HELLO_BYTES_MAX)?;
         match &mut answer {
@@ -210,23 +209,23 @@ impl Answer {
     }
 }
 
-/// Why a node is not let in: a message for its operator, and evidence for its agent.
+/// A handshake rejection: a message for the refused node's operator, and evidence for its agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
     /// The cause.
     #[serde(rename = "c")]
     pub code: RefusalCode,
-    /// What happened and what to do, at most [`MESSAGE_BYTES_MAX`]; for people.
+    /// What happened and what to do, for display. At most [`MESSAGE_BYTES_MAX`].
     #[serde(rename = "m", default)]
     pub message: String,
-    /// What shows the cause: signed changes, such as the removal of the refused node, or the
-    /// [`TwinWord`] of the other host with its key.
+    /// Proof of the cause: signed changes, such as the refused node's removal, or the [`TwinWord`]
+    /// of the other host with its key.
     #[serde(rename = "e", default)]
     pub evidence: Vec<ByteBuf>,
 }
 
 impl Refusal {
-    /// A refusal without evidence; a message longer than [`MESSAGE_BYTES_MAX`] is cut.
+    /// Creates a refusal without evidence. The message is truncated to [`MESSAGE_BYTES_MAX`].
     pub fn new(code: RefusalCode, message: impl Into<String>) -> Self {
         let mut message = message.into();
         message.truncate(cut(&message).len());
@@ -259,7 +258,7 @@ macro_rules! codes {
         }
 
         impl $name {
-            /// The number on the wire.
+            /// Returns the wire value.
             pub const fn number(self) -> $number {
                 match self {
                     $(Self::$entry => $value,)*
@@ -297,9 +296,9 @@ macro_rules! codes {
 codes! {
     /// The cause of a [`Refusal`].
     RefusalCode: u32, "A cause that only a newer version knows.";
-    /// The other side is in another Data Center.
+    /// The peer belongs to another cluster.
     WrongDataCenter = 1, "a member of another Data Center";
-    /// The other side has not heard of this node.
+    /// The peer does not know this node.
     NotMember = 2, "not a member";
     /// This node was removed.
     Removed = 3, "removed from the Data Center";
@@ -307,21 +306,21 @@ codes! {
     Left = 4, "left the Data Center";
     /// The two nodes share no version of the protocol.
     Version = 5, "of a version that cannot be spoken with";
-    /// The other side is in no Data Center.
+    /// The peer is standalone.
     Standalone = 6, "asking a node that is in no Data Center";
     /// Another live host has the same key.
     DuplicateIdentity = 7, "another host with the same identity is alive";
-    /// The other side has no room now; try later.
+    /// The peer is at capacity; try later.
     Busy = 8, "too busy, try later";
-    /// The bytes that were sent are no well-formed hello.
+    /// The hello is malformed.
     Malformed = 9, "not understood";
 }
 
 codes! {
     /// Why a connection was closed.
     CloseCode: u32, "A reason that only a newer version knows.";
-    /// No reason was given. QUIC closes a connection with this code when no part of the agent holds
-    /// it any more, such as a dial that was given up. It tells nothing about the node.
+    /// No reason was given. QUIC uses this code when the agent drops its last handle to a
+    /// connection, such as an abandoned dial. It implies nothing about the node.
     Dropped = 0, "given up";
     /// The hello was refused.
     Refused = 1, "refused";
@@ -331,70 +330,67 @@ codes! {
     Replaced = 3, "superseded by a connection of a later start";
     /// The peer sent something that does not follow the protocol.
     Protocol = 4, "the protocol was not followed";
-    /// The hello or the answer did not come in time.
+    /// The hello or its response timed out.
     TooSlow = 5, "the answer did not come in time";
-    /// The peer took less than was to be sent to it, so that the outbox was full.
+    /// The peer read too slowly, and the send queue overflowed.
     Overrun = 6, "the peer takes less than is sent to it";
-    /// The node leaves the Data Center.
+    /// The node is leaving the cluster.
     Leaving = 7, "the node leaves the Data Center";
-    /// The peer was removed from the Data Center.
+    /// The peer was removed from the cluster.
     Removed = 8, "the peer was removed";
-    /// The purpose of the connection is fulfilled.
+    /// The connection is no longer needed.
     Done = 9, "done";
-    /// The node has no room for another connection.
+    /// The node has reached its connection limit.
     Busy = 10, "too many connections";
-    /// The agent stops.
+    /// The agent is shutting down.
     Shutdown = 11, "the agent stops";
 }
 
 codes! {
-    /// Why a stream was reset or stopped, while its connection goes on.
+    /// Why a stream was reset or stopped while its connection stays open.
     StreamCode: u32, "A reason that only a newer version knows.";
     /// The node does not know the stream kind, or does not serve it.
     UnknownKind = 1, "of a kind that is not served";
-    /// A message or frame is over its bound.
+    /// A message or frame exceeds its size limit.
     TooLong = 2, "longer than allowed";
-    /// The part of the agent that serves the kind has no room now.
+    /// The handler for this stream kind is at capacity.
     Busy = 3, "too busy, try later";
     /// The stream took too long.
     TooSlow = 4, "too slow";
-    /// The node does not know what was said or asked on the stream: the peer is of a newer version.
+    /// The message is unknown because the peer runs a newer version.
     Unknown = 5, "in words that only a newer version knows";
 }
 
-/// What a stream carries. It is told by the first byte of the stream.
+/// The type of a stream, given by its first byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum StreamKind {
-    /// One message of the exchange of vitals on a stream of its own, one way.
+    /// Unidirectional: one node metadata message.
     Vitals,
-    /// The digest of the sender's replica, as text on a stream of its own, one way.
+    /// Unidirectional: the digest of the sender's replica, as text.
     Digest,
-    /// Frames, in order, for as long as the connection lives, one way: changes and receipts.
+    /// Unidirectional: ordered frames of changes and receipts, for the lifetime of the connection.
     Push,
-    /// One message about a detour on a stream of its own, one way: a [`Detour`].
+    /// Unidirectional: one relay message, a [`Detour`].
     Detour,
-    /// Bytes without a meaning, one way. Whether they arrive shows which size of packets the path
-    /// takes. No node serves this kind: the receiver stops the stream, and that shows the sender
-    /// that it arrived.
+    /// Unidirectional: padding that probes the path MTU. No node serves this kind; the receiver
+    /// stops the stream, which shows the sender that it arrived.
     Trial,
-    /// One message about notifications on a stream of its own, one way: a
-    /// `peerage_model::notify::Dispatch`.
+    /// Unidirectional: one notification message, a `peerage_model::notify::Dispatch`.
     Notify,
-    /// A session of anti-entropy, both ways.
+    /// Bidirectional: an anti-entropy session.
     Sync,
-    /// A question how often an invitation was used, both ways.
+    /// Bidirectional: a query of how often an invitation was used.
     InviteUses,
-    /// The two nodes read each other's clocks, both ways. An answer also shows that the peer is
-    /// alive.
+    /// Bidirectional: an exchange of clock readings. A response also shows that the peer is alive.
     Clock,
-    /// A question about a cut, both ways: see [`peerage_crdt::floor`].
+    /// Bidirectional: a request in a GC round. See [`peerage_crdt::floor`].
     Cut,
-    /// A call that the opener forwards for a caller, both ways: a frame that says who asks
-    /// (`peerage_model::access::CallHead`), an empty frame when the peer takes it, and then HTTP/1.1.
+    /// Bidirectional: a forwarded API call. A frame that identifies the caller
+    /// (`peerage_model::access::CallHead`), an empty frame when the peer accepts it, then HTTP/1.1.
     Call,
-    /// A `peerage_model::certs::challenge::Question` about the challenges of a CA, both ways.
+    /// Bidirectional: a `peerage_model::certs::challenge::Question` about ACME challenges.
     Challenge,
-    /// A `peerage_model::guests::Question` about guests, both ways.
+    /// Bidirectional: a `peerage_model::guests::Question` about guests.
     Guests,
 }
 
@@ -416,7 +412,7 @@ impl StreamKind {
         Self::Guests,
     ];
 
-    /// The byte on the wire.
+    /// Returns the wire value.
     pub const fn byte(self) -> u8 {
         match self {
             Self::Vitals => 1,
@@ -435,12 +431,12 @@ impl StreamKind {
         }
     }
 
-    /// The kind that a byte stands for; `None` for a kind that this version does not know.
+    /// Parses a wire value. Returns `None` for an unknown kind.
     pub fn from_byte(byte: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.byte() == byte)
     }
 
-    /// How long one message or frame on a stream of this kind may be.
+    /// Returns the maximum size of one message or frame of this kind, in bytes.
     pub const fn frame_bytes_max(self) -> usize {
         match self {
             Self::Vitals => 64 * 1024,
@@ -464,15 +460,15 @@ pub struct ClockReading {
 }
 
 impl ClockReading {
-    /// The binary form.
+    /// Encodes the reading.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads the binary form.
+    /// Decodes a reading.
     ///
     /// # Errors
-    /// [`DecodeError`], for bytes of any content.
+    /// [`DecodeError`] if the input is malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, StreamKind::Clock.frame_bytes_max())
     }
@@ -482,7 +478,7 @@ fn within(found: usize, bound: usize) -> Result<(), DecodeError> {
     if found > bound { Err(DecodeError::TooLong { found, bound }) } else { Ok(()) }
 }
 
-/// The start of a text, at most [`MESSAGE_BYTES_MAX`] of it, cut at a character's edge.
+/// Truncates a message to [`MESSAGE_BYTES_MAX`] at a character boundary.
 pub fn cut(message: &str) -> &str {
     let mut end = message.len().min(MESSAGE_BYTES_MAX);
     while !message.is_char_boundary(end) {
@@ -646,8 +642,8 @@ mod tests {
         assert_eq!(long.message.len(), MESSAGE_BYTES_MAX - 1);
     }
 
-    /// A member that was taken over wrote a long text into the admission of another. That one's hellos
-    /// were over their bound from then on, and nobody let it in.
+    /// A compromised member must not be able to lock out a node by bloating its admission until its
+    /// hellos exceed the size limit.
     #[test]
     fn a_hello_fits_whatever_was_written_into_the_records_that_it_shows() {
         let mut replica = Replica::new(DataCenterId([1; 16]), key(1), Limits::default());

@@ -1,20 +1,19 @@
-//! A change: one signed write to one document, the unit that is stored, replicated and shown.
+//! A change: one signed write to one document, and the unit of storage, replication and history.
 //!
-//! What was signed stays as it is, byte for byte, so that what a newer version put in a change passes
-//! through an older node unharmed. On the wire and on disk a change is `version (1 byte) | signature
-//! (66 bytes and more, see [`signing`]) | length of the body (4 bytes, most significant first) | body
-//! (MessagePack) | values (MessagePack)`.
+//! The signed bytes are preserved exactly, so fields added by a newer version pass through older
+//! nodes intact. The wire and disk format is `version (1 byte) | signature (66 bytes or more, see
+//! [`signing`]) | body length (4 bytes, big-endian) | body (MessagePack) | values (MessagePack)`.
 //!
-//! The signature covers the key of the change and the SHA-256 of its body. A value of more than
-//! [`INLINE_BYTES_MAX`] stands behind the body, which holds its SHA-256: so a value that another change
-//! superseded can be left out later, and what remains is still signed by its writer. A change with a
-//! value left out is *abridged*.
+//! The signature covers the change's dot and the SHA-256 of its body. A value larger than
+//! [`INLINE_BYTES_MAX`] is *detached*: it follows the body, which contains only its SHA-256. Once
+//! superseded, such a value can be dropped without invalidating the signature. A change with an
+//! omitted value is *abridged*.
 //!
-//! Each change names the hash of its writer's change before it. So whoever gives one number to two
-//! changes is found out by the next one.
+//! Each change includes the hash of its writer's previous change. If a writer uses one sequence
+//! number twice (equivocation), this hash chain exposes it at the next change.
 //!
-//! In memory a change is kept once, as what it says. Its bytes are made again from that when they are
-//! needed. Only where this does not give the same bytes are these kept, too.
+//! In memory a change is kept only in decoded form and is re-encoded on demand. The original bytes
+//! are also kept only if re-encoding would not reproduce them.
 
 mod glance;
 mod signing;
@@ -50,39 +49,38 @@ use signing::{Hash, PATH_BYTES_MAX, Signature};
 pub(super) use testimony::{QUOTED, TWICE};
 pub use trial::{TRIAL_MAX, Trial};
 
-/// The version of the envelope. A change with another is refused, for its signature could not be
-/// checked.
+/// The envelope format version. Other versions are rejected, because their signatures cannot be
+/// verified.
 const VERSION: u8 = 1;
 
-/// How large a change may be, envelope included. A document is at most
-/// [`super::DOCUMENT_BYTES_MAX`], and one change can write all of it; the rest is names, dots and
-/// hashes.
+/// Maximum size of a change, including its envelope. One change can write a whole document
+/// ([`super::DOCUMENT_BYTES_MAX`]); the rest is for names, dots and hashes.
 pub const CHANGE_BYTES_MAX: usize = super::DOCUMENT_BYTES_MAX + 512 * 1024;
 
-/// How many bytes a change has at most where it was signed together with others.
+/// Maximum encoded size of a change, including the audit path of a batch signature.
 pub(super) const ENCODED_BYTES_MAX: usize = CHANGE_BYTES_MAX + 256;
 
-/// How large a change to the record of a member, of an invitation or of the Data Center may be.
-/// Members show each other such changes when they meet.
+/// Maximum size of a change to a member, invitation or cluster record. Members exchange such
+/// changes as proof when they connect.
 pub const RECORD_CHANGE_BYTES_MAX: usize = 8 * 1024;
 
-/// How many changes one change names as seen at most.
+/// Maximum number of other changes that one change may reference as seen.
 pub const NAMED_MAX: usize = 16_384;
 
-/// As [`NAMED_MAX`], for the records that [`RECORD_CHANGE_BYTES_MAX`] bounds.
+/// Like [`NAMED_MAX`], for the records limited by [`RECORD_CHANGE_BYTES_MAX`].
 pub const RECORD_NAMED_MAX: usize = 64;
 
-/// Up to how many bytes of MessagePack a value stands in the signed body itself. A larger one
-/// stands behind the body; where it is left out, its hash still takes 32 bytes.
+/// Maximum MessagePack size of a value stored inline in the signed body. Larger values are
+/// detached; if one is omitted, its hash still takes 32 bytes.
 pub const INLINE_BYTES_MAX: usize = 64;
 
-/// A value that stands behind the body.
+/// A reference to a large value that is stored after the body.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Apart {
-    /// The SHA-256 of its MessagePack.
+    /// The SHA-256 of the value's MessagePack encoding.
     hash: ByteArray<32>,
-    /// By how many bytes the change gets smaller without it; 0 where it is left out.
+    /// Bytes saved by omitting the value; 0 if it is already omitted.
     #[serde(skip)]
     weight: usize,
 }
@@ -93,23 +91,23 @@ impl Apart {
     }
 }
 
-/// The last millisecond of the year 9999. No right clock shows a later time.
+/// The last millisecond of the year 9999. No correct clock shows a later time.
 pub(super) const WALL_MS_MAX: u64 = 253_402_300_799_999;
 
-/// The time of a change, and its key, which decides where two changes have one time: a total order.
-/// No two changes have one stamp, whatever times their writers give them.
+/// A total order of changes: by time, with the dot as a tie-breaker. Stamps are unique, whatever
+/// times the writers claim.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
     /// The hybrid logical time.
     pub at: Hlc,
-    /// Who wrote it, and which of that writer's changes it is.
+    /// The writer and sequence number.
     pub dot: Dot,
 }
 
 impl fmt::Display for Stamp {
-    /// The form that history shows and `revert` takes: the time, then the first digits of node and
-    /// incarnation. It tells the changes of one document apart, but a stamp cannot be read back
-    /// from it.
+    /// Formats the stamp as history shows it and `revert` accepts it: the time, then the leading
+    /// digits of the node and incarnation. This distinguishes the changes of one document, but
+    /// cannot be parsed back into a stamp.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Writer { node, incarnation } = self.dot.writer;
         write!(f, "{:016x}-{}{:04x}", self.at.0, node.short(), incarnation >> 48)
@@ -122,27 +120,27 @@ impl fmt::Debug for Stamp {
     }
 }
 
-/// Who asked for a change, and by which door.
+/// The user who requested a change, and the interface that they used.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Actor {
-    /// A user of the host, or of the Data Center: `root`.
+    /// A user of the host or of the cluster, such as `root`.
     pub who: String,
-    /// The door: `socket`, `join`, `agent`.
+    /// The interface, such as `socket`, `join` or `agent`.
     pub via: String,
 }
 
 thread_local! {
-    /// Many changes have the same actor.
+    /// Interning cache, because many changes have the same actor.
     static ACTORS: RefCell<Recent<Arc<Actor>>> = const { RefCell::new(Recent::new()) };
 }
 
 impl Actor {
-    /// The agent itself, where nobody asked it.
+    /// Returns the actor for changes that the agent makes on its own.
     pub fn agent() -> Self {
         Self { who: "peerage".into(), via: "agent".into() }
     }
 
-    /// The actor, in one place in memory for all of its changes that come one after the other.
+    /// Interns the actor, so that consecutive changes share one allocation.
     pub(super) fn shared(self) -> Arc<Self> {
         let known = |known: &Arc<Self>| **known == self;
         let new = || Ok::<_, Infallible>(Arc::new(self.clone()));
@@ -151,59 +149,60 @@ impl Actor {
     }
 }
 
-/// What stands for a change: the first 16 bytes of the SHA-256 of its body. To find two changes with
-/// the same ones takes some 2^64 attempts.
+/// The hash of a change: the first 16 bytes of the SHA-256 of its body. Finding a collision takes
+/// about 2^64 attempts.
 pub type ChangeHash = ByteArray<16>;
 
-/// What a change says.
+/// The content of a change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Change {
-    /// The Data Center for which it was made; nodes of another one do not take it.
+    /// The cluster that the change belongs to. Other clusters reject it.
     #[serde(rename = "dc")]
     pub datacenter: DataCenterId,
-    /// Its writer, and its number among that writer's changes.
+    /// The writer and sequence number.
     pub dot: Dot,
-    /// The [hash](SignedChange::hash) of its writer's change before it; none in the first.
+    /// The [hash](SignedChange::hash) of the writer's previous change; `None` for its first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<ChangeHash>,
     /// When it was made.
     pub at: Hlc,
     /// The document that it writes to.
     pub path: Path,
-    /// The fields that it sets, except those whose values this copy leaves out. In the body are only
-    /// the small values.
+    /// The fields that it sets, except those whose values this copy omits. Only small values are
+    /// serialized in the body.
     #[serde(default, skip_serializing_if = "has_no_small", serialize_with = "only_small")]
     pub set: SmallMap<Field, Value>,
-    /// The hashes of the values that stand behind the body, or are left out.
+    /// Hashes of the detached values, including omitted ones.
     #[serde(default, skip_serializing_if = "SmallMap::is_empty")]
     pub(super) apart: SmallMap<Field, Apart>,
-    /// The fields that it takes away.
+    /// The fields that it deletes.
     #[serde(default, skip_serializing_if = "SmallSet::is_empty")]
     pub unset: SmallSet<Field>,
-    /// Whether it removes the document: all that its writer saw, and concurrent writes that are not
-    /// later.
+    /// Whether it removes the document, including everything its writer had seen and any concurrent
+    /// write that is not newer.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub remove: bool,
-    /// For each field that it touches, the changes that its writer saw there and supersedes. It
-    /// names the latest change of each writer, which stands for that writer's earlier ones. A
-    /// change that is not named so was not seen, and stays as a conflict.
+    /// The causal context: for each touched field, the changes that this one supersedes. Only the
+    /// latest change of each writer is listed, which implies that writer's earlier ones. Any other
+    /// change is concurrent and remains as a conflict.
     #[serde(default, skip_serializing_if = "SmallMap::is_empty")]
     pub based_on: SmallMap<Field, Box<[Dot]>>,
-    /// The removals of the document that its writer saw: of each writer the latest.
+    /// The removals of the document that the writer had seen, the latest per writer.
     #[serde(default, skip_serializing_if = "<[Dot]>::is_empty")]
     pub removals_seen: Box<[Dot]>,
-    /// For a removal: the other removals that it replaces, of each writer the latest; `None` where
-    /// these are `removals_seen`. Its writer may know of another removal only by a write that had
-    /// seen it. It then does not know what that removal superseded, and so cannot replace it.
+    /// For a removal: the other removals that it replaces, the latest per writer; `None` if equal
+    /// to `removals_seen`. They differ if the writer knows of a removal only through a later write.
+    /// It then does not know what that removal superseded, and cannot replace it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub takes_over: Option<Box<[Dot]>>,
-    /// Which of its writer's changes were written together with it; none where it was written alone.
+    /// The range of the writer's changes that were committed together with this one; `None` for a
+    /// standalone change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<CommitRange>,
-    /// Where it takes itself back: when, and to what.
+    /// For a trial (confirmed commit): when the change reverts, and to which values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trial: Option<Box<Trial>>,
-    /// Who asked for it.
+    /// The user who requested the change.
     #[serde(serialize_with = "plain", deserialize_with = "shared")]
     pub actor: Arc<Actor>,
 }
@@ -216,7 +215,7 @@ fn shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<Actor>, D::E
     Actor::deserialize(deserializer).map(Actor::shared)
 }
 
-/// Whether a value stands in the body.
+/// Returns whether a value is small enough to be stored inline in the body.
 fn is_small(value: &Value) -> bool {
     value.as_str().is_none_or(|text| text.len() < INLINE_BYTES_MAX)
         && codec::fits(value, &mut [0; INLINE_BYTES_MAX])
@@ -231,65 +230,66 @@ fn only_small<S: Serializer>(set: &SmallMap<Field, Value>, to: S) -> Result<S::O
     to.collect_map(small)
 }
 
-/// The field of these records that a change may take away. All others stay, or one member could put
-/// another out by taking its admission away, and nobody would see a removal.
+/// The only field of a member, invitation or cluster record that may be unset. Otherwise one member
+/// could expel another by unsetting its admission, without a visible removal.
 const PASSING_FIELD: &str = "seen";
 
-/// Whether changes to this document are bounded by [`RECORD_CHANGE_BYTES_MAX`].
+/// Returns whether changes to this document are limited by [`RECORD_CHANGE_BYTES_MAX`].
 pub(super) fn is_small_record(path: &Path) -> bool {
     ["@member/", "@invite/", "@datacenter"].iter().any(|kind| path.as_str().starts_with(kind))
 }
 
-/// How many changes a change to this document names as seen at most.
+/// Returns how many other changes a change to this document may reference.
 pub(super) fn named_max(path: &Path) -> usize {
     if is_small_record(path) { RECORD_NAMED_MAX } else { NAMED_MAX }
 }
 
 impl Change {
-    /// The time and the key of the change.
+    /// Returns the change's time and dot.
     pub fn stamp(&self) -> Stamp {
         Stamp { at: self.at, dot: self.dot }
     }
 
-    /// The fields that it set to values which this copy leaves out.
+    /// Returns the fields whose values this abridged copy omits.
     pub fn left_out(&self) -> impl Iterator<Item = &Field> {
         self.apart.keys().filter(|field| !self.set.contains_key(*field))
     }
 
-    /// All changes that it names as seen.
+    /// Returns the dots of all changes that this one references as seen.
     pub(super) fn names(&self) -> impl Iterator<Item = &Dot> {
         let removals = self.removals_seen.iter().chain(self.takes_over.iter().flatten());
         self.based_on.values().flatten().chain(removals)
     }
 
-    /// The fields that it set or took away, those included whose values this copy leaves out.
+    /// Returns the fields that the change sets or unsets, including those with omitted values.
     pub fn touched(&self) -> impl Iterator<Item = &Field> {
         self.set.keys().chain(&self.unset).chain(self.left_out())
     }
 }
 
-/// Why bytes are no change that may be merged. It is the sender's fault, or the disk's.
+/// The reason that bytes are not a valid change. The sender or the disk is at fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// Cut off, or of a version whose envelope is unknown.
+    /// The envelope is truncated or has an unknown version.
     #[error("no change of version {VERSION}")]
     Envelope,
-    /// The body does not read.
+    /// The body cannot be decoded.
     #[error("the body of a change is {0}")]
     Body(#[from] DecodeError),
-    /// Not signed by the node that it names.
+    /// The change is not signed by the node that it names as its writer.
     #[error(transparent)]
     Signature(#[from] BadSignature),
-    /// A number or a time that no change has, or a value that nests too deep.
+    /// The content is invalid, such as an impossible sequence number or time, or a value nested too
+    /// deeply.
     #[error("a change says {0}")]
     Content(&'static str),
 }
 
-/// What is left of a change that was forgotten: by its signature it shows that its writer has written
-/// so many changes.
+/// The signed remainder of an evicted change. It proves that the writer has written up to this
+/// sequence number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
-    /// The change.
+    /// The dot of the change.
     #[serde(rename = "d")]
     pub dot: Dot,
     /// The SHA-256 of its body.
@@ -300,37 +300,37 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Whether the writer signed it, in that Data Center.
+    /// Returns whether the writer's signature is valid for this cluster.
     pub fn is_signed(&self, datacenter: DataCenterId) -> bool {
         self.signature.check(datacenter, &self.dot, &self.body, &mut Checked::default()).is_ok()
     }
 
-    /// The [hash](SignedChange::hash) of the change.
+    /// Returns the [hash](SignedChange::hash) of the change.
     pub(super) fn hash(&self) -> ChangeHash {
         short(&self.body)
     }
 
-    /// Its binary form.
+    /// Encodes the signed head.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads the binary form.
+    /// Decodes a signed head.
     ///
     /// # Errors
-    /// [`DecodeError`], for bytes of any content.
+    /// [`DecodeError`] if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, TALLY_BYTES_MAX)
     }
 }
 
-/// How large an encoded tally may be.
+/// Maximum size of an encoded signed head.
 const TALLY_BYTES_MAX: usize = 512;
 
-/// A change of which it is known that its writer signed it. Cloning shares it.
+/// A change with a verified signature. Clones are cheap and share the content.
 ///
-/// A change that this process writes is signed a moment later, together with those that it writes
-/// meanwhile ([`sign_all`]), and before anybody gets its bytes.
+/// Local changes are signed shortly after they are written, in a batch ([`sign_all`]), and always
+/// before their bytes are used.
 #[derive(Clone)]
 pub struct SignedChange(Arc<Signed>);
 
@@ -339,16 +339,16 @@ struct Signed {
     /// The hash of its body.
     hash: Hash,
     signature: OnceLock<Signature>,
-    /// How many bytes the change takes where it was signed alone.
+    /// The encoded size in bytes, without an audit path.
     size: u32,
-    /// The bytes on the wire and on disk, where they cannot be made again from `change`: a newer
-    /// version wrote them.
+    /// The original encoding, kept only if a newer version wrote it and it cannot be reproduced
+    /// from `change`.
     bytes: Option<Arc<[u8]>>,
-    /// The change that it quotes ([`testimony`]).
+    /// The change that this one quotes as equivocation evidence ([`testimony`]).
     quoted: Option<SignedChange>,
 }
 
-/// Signs changes of one writer, whose numbers follow on each other.
+/// Batch-signs consecutive changes of one writer.
 pub(super) fn sign_all(changes: &[SignedChange], key: &Keypair) {
     for together in changes.chunks(SIGNED_TOGETHER_MAX) {
         let first = &together[0];
@@ -360,8 +360,8 @@ pub(super) fn sign_all(changes: &[SignedChange], key: &Keypair) {
     }
 }
 
-/// The same changes of the node with this key, under as few signatures as possible. Its body alone
-/// makes a change, so the old and the new form are one change to every node.
+/// Re-signs this node's changes with as few signatures as possible. A change is identified by its
+/// body alone, so all nodes treat the old and new forms as the same change.
 pub(super) fn signed_anew(changes: &[SignedChange], key: &Keypair) -> Vec<SignedChange> {
     let unsigned = |SignedChange(old): &SignedChange| {
         let (change, bytes, quoted) = (old.change.clone(), old.bytes.clone(), old.quoted.clone());
@@ -377,7 +377,7 @@ pub(super) fn signed_anew(changes: &[SignedChange], key: &Keypair) -> Vec<Signed
 }
 
 impl SignedChange {
-    /// A change that has all its values, and is to be signed with [`sign_all`].
+    /// Wraps an unabridged change that is still to be signed with [`sign_all`].
     pub(super) fn unsigned(mut change: Change) -> Self {
         let large = change.set.iter().filter(|(_, value)| !is_small(value));
         let apart = |value| Apart::of(&codec::encode(value));
@@ -388,7 +388,7 @@ impl SignedChange {
         Self(Arc::new(Signed { change, hash, signature, size, bytes: None, quoted }))
     }
 
-    /// Signs a change that has all its values. The key must be that of the writer's node.
+    /// Signs an unabridged change. `key` must belong to the writer's node.
     #[cfg(test)]
     pub(super) fn sign(change: Change, key: &Keypair) -> Self {
         debug_assert_eq!(change.dot.writer.node, key.node_id());
@@ -397,9 +397,10 @@ impl SignedChange {
         change
     }
 
-    /// The change that was read from these bytes, with these values behind its body, which has that hash.
+    /// Builds a change from the parts decoded from `bytes`: its envelope, detached values and body
+    /// hash.
     fn of(change: Change, envelope: Envelope, values: &[Behind], hash: Hash, bytes: &[u8]) -> Self {
-        // Fields that this version does not know take room as all others.
+        // Fields unknown to this version count towards the size too.
         let size = size(envelope.body, &change);
         let is_as_ours = |(field, bytes): (&Field, &Behind)| {
             change
@@ -408,7 +409,7 @@ impl SignedChange {
                 .zip(*bytes)
                 .is_none_or(|(value, bytes)| codec::is_form_of(value, bytes))
         };
-        // The rest of the bytes has one form only.
+        // The remaining bytes have only one valid encoding.
         let is_same = codec::is_form_of(&change, envelope.body)
             && change.apart.keys().zip(values).all(is_as_ours);
         let signature = envelope.signature.into();
@@ -417,19 +418,18 @@ impl SignedChange {
         Self(Arc::new(Signed { change, hash, signature, size, bytes, quoted }))
     }
 
-    /// Reads a change that came from elsewhere, and checks its signature and its values.
+    /// Decodes a change from an untrusted source, and verifies its signature and values.
     ///
     /// # Errors
-    /// [`ChangeError`], for bytes of any content; never a panic.
+    /// [`ChangeError`] if the change is invalid. No input causes a panic.
     pub fn verify(bytes: Arc<[u8]>) -> Result<Self, ChangeError> {
         Self::verify_next(&bytes, &mut Checked::default())
     }
 
-    /// As [`verify`](Self::verify), for the next one of several changes: some of them may be signed
-    /// together.
+    /// Like [`verify`](Self::verify), with a cache for changes that share a batch signature.
     ///
     /// # Errors
-    /// [`ChangeError`], for bytes of any content; never a panic.
+    /// [`ChangeError`] if the change is invalid. No input causes a panic.
     pub fn verify_next(bytes: &[u8], checked: &mut Checked) -> Result<Self, ChangeError> {
         let (envelope, values) = Envelope::of(bytes)?;
         let (change, values) = read(envelope.body, values)?;
@@ -446,11 +446,10 @@ impl SignedChange {
         Ok(change)
     }
 
-    /// Whether every node takes the change, whatever else it holds: it is within all bounds that the
-    /// change alone decides.
+    /// Checks the limits that depend only on the change itself, and so are the same on every node.
     ///
     /// # Errors
-    /// [`ChangeError`]: which bound it exceeds.
+    /// [`ChangeError`] naming the limit that is exceeded.
     pub(super) fn check(&self) -> Result<(), ChangeError> {
         let change = &**self;
         check(change)?;
@@ -478,10 +477,11 @@ impl SignedChange {
         Ok(())
     }
 
-    /// Reads a change that was verified before it was stored on this disk.
+    /// Decodes a change from local storage, which was verified before it was stored. Checks neither
+    /// the signature nor the value hashes.
     ///
     /// # Errors
-    /// [`ChangeError`] where the bytes do not read; neither signature nor values are checked.
+    /// [`ChangeError`] if the bytes cannot be decoded.
     pub fn trust(bytes: Arc<[u8]>) -> Result<Self, ChangeError> {
         let (envelope, values) = Envelope::of(&bytes)?;
         let (change, values) = read(envelope.body, values)?;
@@ -489,7 +489,7 @@ impl SignedChange {
         Ok(Self::of(change, envelope, &values, body, &bytes))
     }
 
-    /// The same change without the values of these fields, as far as they can be left out.
+    /// Returns an abridged copy that omits the values of `fields`. Inline values cannot be omitted.
     pub(super) fn without(&self, fields: &BTreeSet<Field>) -> Self {
         let bytes = self.bytes();
         let (envelope, values) = Envelope::of(&bytes).expect("it was read before");
@@ -502,30 +502,30 @@ impl SignedChange {
         Self::trust(envelope.with(&values).into()).expect("any of the values can be left out")
     }
 
-    /// The change that it quotes.
+    /// Returns the change that this one quotes as equivocation evidence.
     pub(super) fn quoted(&self) -> Option<&Self> {
         self.0.quoted.as_ref()
     }
 
-    /// What stands for the change in the next one of its writer.
+    /// Returns the hash by which the writer's next change refers to this one.
     pub fn hash(&self) -> ChangeHash {
         short(&self.0.hash)
     }
 
-    /// A number for the change, which its content decides. The sum of the numbers of several changes
-    /// stands for all of them, in whatever order they came and went.
+    /// Returns a 64-bit content hash. The sum of such hashes identifies a set of changes,
+    /// regardless of the order of insertions and removals.
     pub(super) fn mark(&self) -> u64 {
         u64::from_be_bytes(*self.0.hash.first_chunk().expect("it has 32 bytes"))
     }
 
-    /// As [`mark`](Self::mark), with a salt: who does not know the salt cannot make two changes that have
-    /// the same number.
+    /// Like [`mark`](Self::mark), but salted, so that an attacker who does not know the salt cannot
+    /// construct a collision.
     pub(super) fn salted_mark(&self, salt: u64) -> u64 {
         let hash = sha256(&[&salt.to_be_bytes(), &*self.hash()]);
         u64::from_be_bytes(*hash.first_chunk().expect("it has 32 bytes"))
     }
 
-    /// What is to be kept of the change when it is forgotten.
+    /// Returns the signed head to keep when this change is evicted.
     pub(super) fn tally(&self) -> Tally {
         let signature = self.signature().clone();
         Tally { dot: self.dot, body: ByteArray::new(self.0.hash), signature }
@@ -535,29 +535,28 @@ impl SignedChange {
         self.0.signature.get().expect("it is signed before anybody gets its bytes")
     }
 
-    /// Whether both are one change. One of them may leave values out.
+    /// Returns whether both are the same change, even if one is abridged.
     pub(super) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0) || self.dot == other.dot && self.hash() == other.hash()
     }
 
-    /// By how many bytes it gets smaller without the value of a field; 0 where that cannot be left
-    /// out.
+    /// Returns the bytes saved by omitting a field's value, or 0 if it cannot be omitted.
     pub fn weight(&self, field: &Field) -> usize {
         self.apart.get(field).map_or(0, |apart| apart.weight)
     }
 
-    /// The bytes to store and to send. Each call makes them anew.
+    /// Returns the wire and disk encoding. Each call encodes the change again.
     ///
     /// # Panics
-    /// Where the change was written a moment ago and is not signed yet: see [`sign_all`].
+    /// If the change is local and not signed yet; see [`sign_all`].
     pub fn bytes(&self) -> Arc<[u8]> {
         self.0.bytes.clone().unwrap_or_else(|| self.encoded().into())
     }
 
-    /// As [`bytes`](Self::bytes), for whoever puts them into something larger.
+    /// Like [`bytes`](Self::bytes), but returns a `Vec` for embedding in a larger message.
     ///
     /// # Panics
-    /// As [`bytes`](Self::bytes).
+    /// See [`bytes`](Self::bytes).
     pub fn encoded(&self) -> Vec<u8> {
         if let Some(bytes) = &self.0.bytes {
             return bytes.to_vec();
@@ -568,14 +567,13 @@ impl SignedChange {
         bytes
     }
 
-    /// How many bytes there are to store and to send, without those that show with which others the
-    /// change was signed: up to 192 more.
+    /// Returns the encoded size, excluding the audit path of a batch signature (up to 192 bytes).
     pub fn size_bytes(&self) -> usize {
         self.0.size as usize
     }
 }
 
-/// How many bytes a change has that is signed alone.
+/// Returns the encoded size of a change without an audit path.
 fn size(body: &[u8], change: &Change) -> u32 {
     // See "array format family" in the specification of MessagePack, and `weight`.
     let head = match change.apart.len() {
@@ -588,10 +586,10 @@ fn size(body: &[u8], change: &Change) -> u32 {
     u32::try_from(size).expect("the bounds of a document are far less")
 }
 
-/// How many bytes stand before the body of a change that is signed alone.
+/// Size of the envelope before the body, without an audit path.
 const HEAD_BYTES: usize = 1 + 2 + SIGNATURE_LEN + 4;
 
-/// The values that stand behind the body, in the order of `apart`.
+/// Encodes the detached values, in the order of `apart`.
 fn values_behind(change: &Change) -> Vec<Option<ByteBuf>> {
     let value = |(field, apart): (&Field, &Apart)| {
         let mut bytes = Vec::with_capacity(apart.weight + 1);
@@ -615,17 +613,17 @@ impl fmt::Debug for SignedChange {
     }
 }
 
-/// The MessagePack of a value behind the body; none where it is left out.
+/// The MessagePack encoding of a detached value; `None` if it is omitted.
 type Behind<'b> = Option<&'b Bytes>;
 
-/// The parts that a change's bytes have before the values.
+/// The parts of an encoded change that precede the detached values.
 struct Envelope<'a> {
     signature: Signature,
     body: &'a [u8],
 }
 
 impl<'a> Envelope<'a> {
-    /// Splits bytes into the envelope and the values behind the body.
+    /// Splits an encoded change into the envelope and the detached values.
     fn of(bytes: &'a [u8]) -> Result<(Self, &'a [u8]), ChangeError> {
         let parts = || {
             let (&VERSION, rest) = bytes.split_first()? else { return None };
@@ -638,7 +636,7 @@ impl<'a> Envelope<'a> {
         parts.ok_or(ChangeError::Envelope)
     }
 
-    /// The bytes of a change with these values.
+    /// Encodes this envelope followed by `values`.
     fn with(&self, values: &[Behind]) -> Vec<u8> {
         let mut bytes = Vec::new();
         append(&mut bytes, &self.signature, |bytes| bytes.extend_from_slice(self.body), values);
@@ -646,7 +644,7 @@ impl<'a> Envelope<'a> {
     }
 }
 
-/// Appends the bytes of a change. `body` appends its body.
+/// Appends an encoded change to `bytes`. The `body` callback writes the body.
 fn append(
     bytes: &mut Vec<u8>,
     signature: &Signature,
@@ -665,8 +663,8 @@ fn append(
     }
 }
 
-/// Reads body and values. Answers with the change, and the MessagePack of each value, in the order
-/// of `apart`.
+/// Decodes the body and the detached values. Returns the change and the encoding of each value, in
+/// the order of `apart`.
 fn read<'b>(body: &[u8], behind: &'b [u8]) -> Result<(Change, Vec<Behind<'b>>), ChangeError> {
     let mut change = codec::decode::<Change>(body, CHANGE_BYTES_MAX)?;
     let values: Vec<Behind> = match behind {
@@ -676,7 +674,7 @@ fn read<'b>(body: &[u8], behind: &'b [u8]) -> Result<(Change, Vec<Behind<'b>>), 
     if values.len() != change.apart.len() {
         return Err(ChangeError::Content("more or fewer values than it has hashes of"));
     }
-    // In any other encoding the change might grow when a value is left out.
+    // With a non-canonical encoding, omitting a value could make the change larger.
     if values.is_empty() != behind.is_empty()
         || !values.is_empty() && !codec::is_form_of(&values, behind)
     {
@@ -698,7 +696,7 @@ fn read<'b>(body: &[u8], behind: &'b [u8]) -> Result<(Change, Vec<Behind<'b>>), 
     Ok((change, values))
 }
 
-/// Whether a change says only what a change can say.
+/// Checks that the content of a change is well-formed.
 fn check(change: &Change) -> Result<(), ChangeError> {
     if !saw_what_it_could(change) {
         return Err(ChangeError::Content("that it saw what it does not touch, or itself"));
@@ -724,9 +722,8 @@ fn check(change: &Change) -> Result<(), ChangeError> {
     }
 }
 
-/// Whether a change supersedes only in fields that it touches, and names only changes that its
-/// writer can have seen: of its own, only earlier ones. Each writer is named once, in the order of
-/// the writers.
+/// Returns whether the causal context is valid: it covers only touched fields, references only
+/// earlier changes of its own writer, and lists each writer once, in sorted order.
 fn saw_what_it_could(change: &Change) -> bool {
     let before = |dot: &Dot| dot.writer != change.dot.writer || dot.seq < change.dot.seq;
     let touches = |field: &Field| {
@@ -743,8 +740,8 @@ fn saw_what_it_could(change: &Change) -> bool {
         && change.based_on.values().flatten().chain(seen).all(before)
 }
 
-/// The hash of a body: a leaf of the tree that is signed. RFC 6962 begins it so, and no other node of
-/// the tree.
+/// Hashes a body as a Merkle tree leaf. The 0 prefix distinguishes leaves from inner nodes (RFC
+/// 6962).
 fn body_hash(body: &[u8]) -> Hash {
     sha256(&[&[0], body])
 }
@@ -757,9 +754,8 @@ fn hash(value: &[u8]) -> ByteArray<32> {
     ByteArray::new(sha256(&[value]))
 }
 
-/// How many bytes a change saves that leaves out a value of this length: the value and its head,
-/// less one byte, which marks it as left out. See "bin format family" in the specification of
-/// MessagePack.
+/// Returns the bytes saved by omitting a value of this length: the value and its header, minus one
+/// byte for the nil that replaces them. See "bin format family" in the MessagePack specification.
 fn weight(length: usize) -> usize {
     let head = match length {
         0..0x100 => 2,

@@ -1,10 +1,10 @@
-//! Commits: changes that were written together, and are shown together elsewhere.
+//! Multi-document commits: changes that are written together and announced together on other nodes.
 //!
-//! A writer numbers its changes without gaps, and each change names the range of numbers of its
-//! commit. Changes travel and are kept one by one, so one may overtake another, and each is merged
-//! into its document as it comes. A node *tells* of them (to watchers, and to the views that are
-//! read out of documents) once its vector covers the last change of the commit. Where the rest does
-//! not come for [`HOLD_MAX`], such as when the writer is gone for good, the node tells what it has.
+//! A writer numbers its changes without gaps, and each change carries the sequence range of its
+//! commit. Changes are sent, stored and merged individually, so they may arrive out of order. A
+//! node notifies watchers and derived views only once its version vector covers the last change of
+//! the commit. If the rest does not arrive within [`HOLD_MAX`], for example because the writer is
+//! lost, the node notifies the part that it has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,35 +13,35 @@ use serde::{Deserialize, Serialize};
 
 use super::vector::{Dot, SEQ_MAX, Writer};
 
-/// How many changes one commit may have.
+/// Maximum number of changes in one commit.
 pub const COMMIT_CHANGES_MAX: usize = 16_384;
 
-/// How many bytes the changes of one commit may have together, as they are signed.
+/// Maximum total size of the signed changes in one commit.
 pub const COMMIT_BYTES_MAX: usize = 48 * 1024 * 1024;
 
-/// How long changes wait for the others of their commit, from the last change that came.
+/// How long changes wait for the rest of their commit, measured from the most recent arrival.
 pub const HOLD_MAX: Duration = Duration::from_secs(60);
 
-/// How long changes wait at most, from the first of their commit that came.
+/// Upper limit on that wait, measured from the arrival of the commit's first change.
 pub(super) const HOLD_ALL_MAX: Duration = Duration::from_secs(600);
 
-/// Which of a writer's changes were written together: the first and the last, by their numbers.
+/// The inclusive range of a writer's sequence numbers that form one commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
 pub struct CommitRange {
-    /// The number of the first.
+    /// The first sequence number.
     pub first: u64,
-    /// The number of the last.
+    /// The last sequence number.
     pub last: u64,
 }
 
 impl CommitRange {
-    /// The range of `count` changes from the number `first`; none for a single change.
+    /// Returns the range of `count` changes starting at `first`, or `None` for a single change.
     pub(super) fn of(first: u64, count: usize) -> Option<Self> {
         (count > 1).then(|| Self { first, last: first + count as u64 - 1 })
     }
 
-    /// Whether a writer's change of this number can belong to a commit of this range.
+    /// Returns whether the range is valid and contains `seq`.
     pub(super) fn fits(&self, seq: u64) -> bool {
         let Self { first, last } = *self;
         first > 0
@@ -64,29 +64,30 @@ impl From<CommitRange> for (u64, u64) {
     }
 }
 
-/// The changes whose commits are not complete here, by the last number of each commit.
+/// Changes held back until their commit is complete, by writer and by the commit's last sequence
+/// number.
 #[derive(Debug, Default)]
 pub(super) struct Held(BTreeMap<Writer, BTreeMap<u64, Waiting>>);
 
-/// The changes of one commit that came so far.
+/// The changes of one commit that have arrived so far.
 #[derive(Debug)]
 struct Waiting {
-    /// When the first of them came (monotonic).
+    /// Monotonic arrival time of the first change.
     first: Duration,
-    /// When the latest of them came.
+    /// Monotonic arrival time of the most recent change.
     since: Duration,
     seqs: BTreeSet<u64>,
 }
 
 impl Waiting {
-    /// When these changes have waited too long (monotonic).
+    /// Returns the monotonic time at which these changes become overdue.
     fn due(&self) -> Duration {
         (self.since + HOLD_MAX).min(self.first + HOLD_ALL_MAX)
     }
 }
 
 impl Held {
-    /// Holds back a change of the commit that ends with the number `last`.
+    /// Holds back a change of the commit that ends at sequence number `last`.
     pub(super) fn hold(&mut self, dot: Dot, last: u64, now: Duration) {
         let commits = self.0.entry(dot.writer).or_default();
         let new = || Waiting { first: now, since: now, seqs: BTreeSet::new() };
@@ -95,8 +96,8 @@ impl Held {
         waiting.seqs.insert(dot.seq);
     }
 
-    /// All changes of a writer up to the number `seen` are here: releases those whose commits are
-    /// complete now.
+    /// Releases the changes whose commits are complete, given that all of the writer's changes up
+    /// to `seen` have arrived.
     pub(super) fn complete(&mut self, writer: Writer, seen: u64) -> Vec<Dot> {
         let Some(commits) = self.0.get_mut(&writer) else { return Vec::new() };
         let mut complete = Vec::new();
@@ -109,13 +110,13 @@ impl Held {
         complete.into_iter().map(|seq| Dot { writer, seq }).collect()
     }
 
-    /// Releases one change, also where its commit is not complete. Answers whether it was held.
+    /// Releases one change even if its commit is incomplete. Returns whether it was held.
     pub(super) fn release(&mut self, dot: &Dot) -> bool {
         let Some(commits) = self.0.get_mut(&dot.writer) else { return false };
         commits.values_mut().any(|waiting| waiting.seqs.remove(&dot.seq))
     }
 
-    /// Whether a change is held.
+    /// Returns whether a change is held back.
     pub(super) fn holds(&self, dot: &Dot) -> bool {
         let commits = self.0.get(&dot.writer);
         commits.is_some_and(|c| c.values().any(|waiting| waiting.seqs.contains(&dot.seq)))
@@ -138,7 +139,7 @@ impl Held {
         overdue
     }
 
-    /// When the first change will have waited too long (monotonic); none where no change waits.
+    /// Returns the earliest monotonic deadline, or `None` if no change is held back.
     pub(super) fn due(&self) -> Option<Duration> {
         let waiting = self.0.values().flat_map(BTreeMap::values);
         waiting.map(Waiting::due).min()
@@ -192,7 +193,7 @@ mod tests {
         assert!(held.overdue(HOLD_MAX).is_empty());
         assert_eq!(seqs(&held.overdue(HOLD_MAX + HOLD_MAX / 2)), [1, 2]);
         assert_eq!(held.due(), None);
-        // Changes that come do not prolong the wait for ever.
+        // New arrivals cannot extend the wait indefinitely.
         let every = HOLD_MAX * 59 / 60;
         let times = (0..).map(|n| every * n).take_while(|at| *at < HOLD_ALL_MAX);
         for (seq, at) in (1..).zip(times) {

@@ -1,8 +1,9 @@
-//! What two replicas compare that have seen the same changes, to find out whether they hold the same, too.
+//! Hash comparison between two replicas with equal version vectors, to find differences in their
+//! content.
 
 use super::{Path, Replica, SignedChange, Vector, is_seen};
 
-/// Into how many parts the documents are divided where two replicas look for what differs.
+/// Number of hash buckets into which documents are divided for comparison.
 pub const PARTS: usize = 256;
 
 fn part_of(path: &Path) -> usize {
@@ -12,16 +13,16 @@ fn part_of(path: &Path) -> usize {
 }
 
 impl Replica {
-    /// A number that is the same for the same changes, without those that are wholly superseded.
+    /// Returns an order-independent fingerprint of all changes that are not fully superseded.
     pub fn contents(&self) -> u64 {
         self.contents
     }
 
-    /// As [`contents`](Self::contents), for each of [`PARTS`] parts of the documents, with a salt. It is
-    /// not kept up to date, but made anew: 10,000 changes take about a millisecond.
+    /// Like [`contents`](Self::contents), but salted and computed for each of the [`PARTS`]
+    /// buckets. The result is not cached; 10,000 changes take about a millisecond.
     ///
-    /// Of a node that signed twice, superseded changes count, too: its two changes under one number may
-    /// supersede different values.
+    /// For a node that equivocated, superseded changes are included too, because its two changes
+    /// with the same dot may supersede different values.
     pub fn parts(&self, salt: u64) -> Vec<u64> {
         let mut parts = vec![0_u64; PARTS];
         for (path, document) in &self.documents {
@@ -35,8 +36,9 @@ impl Replica {
         parts
     }
 
-    /// The changes in the parts that differ from a peer's with the same salt, as far as the peer counts
-    /// them as seen and they are not wholly superseded. [`delta`](Self::delta) has the others.
+    /// Returns the changes in the buckets that differ from the peer's fingerprints `theirs`.
+    /// Includes only changes that the peer's vector `seen` covers and that are not fully
+    /// superseded; [`delta`](Self::delta) provides the others.
     pub fn differing(&self, theirs: &[u64], salt: u64, seen: &Vector) -> Vec<SignedChange> {
         let differs: Vec<bool> = self
             .parts(salt)
@@ -47,8 +49,8 @@ impl Replica {
         let documents = self.documents.iter().filter(|(path, _)| differs[part_of(path)]);
         let kept = documents.flat_map(|(_, document)| document.history());
         let kept = kept.filter(|(_, counts)| *counts).map(|(change, _)| change);
-        // If a node signed twice, a part may differ because the peer holds another change under the
-        // same number elsewhere.
+        // After an equivocation, a bucket may differ because the peer has a change with the same
+        // dot in another bucket.
         let twice = self.twice.keys().filter(|_| differs.contains(&true));
         let twice = twice.flat_map(|node| self.signed_by(*node));
         let mut changes: Vec<SignedChange> = kept

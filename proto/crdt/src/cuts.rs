@@ -1,4 +1,5 @@
-//! Cuts, as a replica proposes, judges and adds them. What they are for: see [`super::floor`].
+//! Garbage-collection rounds: how a replica proposes, acknowledges and applies them. See
+//! [`super::floor`] for the protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
@@ -13,71 +14,71 @@ use super::path::Path;
 use super::vector::{Dot, Vector, Writer, hash};
 use super::{Outputs, Replica, StoreOp};
 
-/// How many numbers behind a gap a writer may have and be closed.
+/// Maximum number of changes that a writer may have after a sequence gap and still be closed.
 const BEYOND_MAX: usize = 256;
 
-/// How many such numbers one cut holds at most.
+/// Maximum total number of such changes in one proposal.
 const BEYOND_IN_ALL_MAX: usize = 8192;
 
-/// The nodes whose writers a cut may close.
+/// The membership view that decides which writers a GC round may close.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// The members. Each has to agree.
+    /// The current members. All of them must acknowledge the round.
     pub current: BTreeSet<NodeId>,
-    /// The nodes that were members.
+    /// Former members.
     pub ended: BTreeSet<NodeId>,
-    /// The nodes that were put out and may object to it: they write again when they do.
+    /// Removed nodes that may still refute their removal, which requires them to write again.
     pub objecting: BTreeSet<NodeId>,
 }
 
 impl Membership {
-    /// Eight bytes that are the same for the same members.
+    /// Returns a 64-bit hash of the set of current members.
     pub fn mark(&self) -> u64 {
         u64::from_be_bytes(hash(&self.current))
     }
 }
 
-/// Why a member does not agree to a cut.
+/// The reason that a member rejects a GC proposal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Objection {
-    /// It does not hold the same on disk. Sessions end that.
+    /// The member's durable state differs. Anti-entropy resolves this.
     #[serde(rename = "differs")]
     Differs,
-    /// It still writes as this writer.
+    /// The member is still using this writer.
     #[serde(rename = "writes")]
     Writes(Writer),
-    /// It knows of other members.
+    /// The member has a different view of the membership.
     #[serde(rename = "members")]
     Members,
 }
 
 impl Replica {
-    /// What all members have agreed on, on disk here or not yet.
+    /// Returns the current GC watermark, which may not be durable yet.
     pub fn floor(&self) -> &Floor {
         &self.floor
     }
 
-    /// The part of [`floor`](Self::floor) that is on disk: the floor on which this node stands for
-    /// the others.
+    /// Returns the durable GC watermark, which is the one that this node presents to peers.
     pub fn stored_floor(&self) -> &Floor {
         &self.stored_floor
     }
 
-    /// As [`stored_floor`](Self::stored_floor), to keep.
+    /// Like [`stored_floor`](Self::stored_floor), but returns a shared handle.
     pub fn shared_floor(&self) -> Arc<Floor> {
         self.stored_floor.clone()
     }
 
-    /// A number that rises with each cut to which this process agrees, or that it adds. Who took over
-    /// what this node held before that may not hold what the members count on.
+    /// Returns a counter of the GC rounds that this process has acknowledged or applied. A snapshot
+    /// of this node taken at a lower count may lack changes that the members rely on.
     pub fn agreements(&self) -> u64 {
         self.agreements
     }
 
-    /// What the members might agree on next; none where there is nothing to close or to forget.
-    /// `before` is what this node had on disk some seconds ago: what came since may not have reached
-    /// all others yet. `writing` are the writers that members said to use still. That something is
-    /// gone is forgotten by the same limits as history, or, with `all`, however lately it went.
+    /// Builds the next GC proposal, or returns `None` if there is nothing to close or collect.
+    ///
+    /// `before` is this node's durable vector from a few seconds ago, because newer changes may not
+    /// have reached every member. `writing` lists the writers that members report as still in use.
+    /// Tombstones expire by the same limits as history, or regardless of age if `all` is set.
     pub fn proposal(
         &self,
         members: &Membership,
@@ -119,10 +120,10 @@ impl Replica {
         (!cut.closes.is_empty() || !cut.forgets.is_empty()).then_some(cut)
     }
 
-    /// The writers that write no more, as far as this node can tell: all of the nodes that were
-    /// members, and of each member all but the one that wrote last. Of nodes that no record lets in, it
-    /// is those that did not write `lately` (milliseconds since 1970): a record that is on its way comes
-    /// much sooner.
+    /// Returns the writers that appear to be inactive: all writers of former members, and all but
+    /// the latest writer of each current member. For a node without a member record, only writers
+    /// with no write within `lately` (Unix milliseconds) qualify; a record that is still in transit
+    /// would arrive much sooner.
     fn closable(
         &self,
         members: &Membership,
@@ -168,8 +169,8 @@ impl Replica {
         fitting.take(self.floor.room()).collect()
     }
 
-    /// What is left of a writer's changes, all of which are on disk; none where there are too many
-    /// behind a gap.
+    /// Summarizes a writer's changes for closing. Returns `None` if some are not durable yet, or if
+    /// too many follow a sequence gap.
     fn closing(&self, writer: Writer) -> Option<Closing> {
         let all = Dot { writer, seq: 0 }..=Dot { writer, seq: u64::MAX };
         if self.undurable.range(all).next().is_some() {
@@ -182,17 +183,18 @@ impl Replica {
         (beyond.len() <= BEYOND_MAX).then_some(Closing { writer, seen, beyond })
     }
 
-    /// Agrees to a cut, which this node adds once all members have agreed.
+    /// Signs an acknowledgement of a GC proposal. The round is applied once all members have
+    /// acknowledged it.
     ///
     /// # Errors
-    /// [`Objection`]: why this node does not agree.
+    /// [`Objection`] if this node rejects the proposal.
     pub fn agree(&mut self, cut: &Cut) -> Result<Consent, Objection> {
         self.objection(cut).map_or(Ok(()), Err)?;
         self.agreements += 1;
         Ok(Consent::sign(cut, &self.key))
     }
 
-    /// Why this node does not hold what a cut says; none where it does.
+    /// Returns why this node rejects a GC proposal, or `None` if it accepts it.
     fn objection(&self, cut: &Cut) -> Option<Objection> {
         let in_use = cut.closes.iter().find(|closing| Some(closing.writer) == self.writer);
         if let Some(closing) = in_use {
@@ -202,8 +204,8 @@ impl Replica {
         (!holds).then_some(Objection::Differs)
     }
 
-    /// Whether this node has lost what it held once: it signed that it holds what a cut says, and lacks
-    /// some of it. That there is more by now shows nothing.
+    /// Returns whether this node has lost data: it acknowledged this GC round, but now lacks
+    /// changes that the round covers. Having additional changes does not count.
     pub fn has_lost(&self, agreed: &Agreed) -> bool {
         let me = self.node_id();
         let own = agreed.consents.iter().find(|(member, _)| *member == me);
@@ -223,7 +225,7 @@ impl Replica {
         !(named && cut.closes.iter().all(has_all))
     }
 
-    /// Whether this node holds all that a cut says.
+    /// Returns whether this node's state matches everything that the proposal claims.
     fn holds_cut(&self, cut: &Cut) -> bool {
         let floor = &self.floor;
         let has = |(writer, seq): (&Writer, &u64)| {
@@ -236,7 +238,8 @@ impl Replica {
         cut.vector.iter().all(has) && cut.closes.iter().all(is_same) && self.can_forget(cut)
     }
 
-    /// Whether nothing that is kept here needs the changes that a cut forgets.
+    /// Returns whether the tombstones in the proposal can be dropped without affecting any stored
+    /// change.
     fn can_forget(&self, cut: &Cut) -> bool {
         let held = covered_with(self.floor.clone(), cut);
         let mut by_path: BTreeMap<&Path, Vec<_>> = BTreeMap::new();
@@ -254,8 +257,9 @@ impl Replica {
         })
     }
 
-    /// Adds a cut to which all members have agreed, which the caller has checked
-    /// ([`Agreed::is_by_all`]). None where this node does not hold what it says: it has to return then.
+    /// Applies a GC round that all members have acknowledged. The caller must have checked that
+    /// with [`Agreed::is_by_all`]. Returns `None` if this node's state does not match the round, in
+    /// which case it must resync.
     pub fn add(&mut self, agreed: &Agreed) -> Option<Outputs> {
         let cut = &agreed.cut;
         if self.floor.has(cut) {
@@ -278,7 +282,7 @@ impl Replica {
             self.forget_marker(dot, &mut outputs);
         }
         self.settle();
-        // Superseded changes behind a gap could not be forgotten before.
+        // Superseded changes after a sequence gap have now become evictable.
         self.yield_history(&mut outputs.commit);
         outputs.commit.ops.push(StoreOp::Cut(Arc::new(agreed.clone())));
         Some(outputs)
@@ -296,7 +300,8 @@ impl Replica {
         self.forget_all(reserved, before, after, &forgotten, &mut outputs.commit);
     }
 
-    /// Lets all later writes name less, and drops the documents of which nothing is left.
+    /// Trims causal contexts below the GC watermark, so that later writes reference fewer changes,
+    /// and drops empty documents.
     pub(super) fn settle(&mut self) {
         let floor = self.floor.clone();
         if floor.mark().cuts == 0 {
@@ -308,7 +313,7 @@ impl Replica {
     }
 }
 
-/// Whether a change is covered by a floor with one more cut.
+/// Returns a predicate for whether a dot is covered by `floor` once `cut` is applied.
 fn covered_with(floor: Arc<Floor>, cut: &Cut) -> impl Fn(&Dot) -> bool + use<> {
     let closed: BTreeSet<Writer> = cut.closes.iter().map(|closing| closing.writer).collect();
     let vector: Vector = cut.vector.clone();

@@ -1,8 +1,9 @@
-//! What one node has signed, whoever it said had asked for it; and what takes it back.
+//! The audit log of a node: every change that it signed, whichever actor the change names, and the
+//! edits that revert them.
 //!
-//! The time of a change is what its writer says. A host that was taken over can date its changes
-//! back, but not before what they replace: so a change is no earlier than any that its writer had
-//! seen, nor than any that it had written before.
+//! A change's time is chosen by its writer. A compromised host can backdate changes, but not to
+//! before what they replace. So a change is treated as no older than any change that its writer had
+//! seen or written before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,23 +17,25 @@ use super::vector::{Dot, Writer};
 use super::write::Edit;
 use super::{FIELDS_MAX, Replica};
 
-/// About how many bytes a change takes beside its fields.
+/// Approximate size of a change, excluding its fields.
 const SHELL_BYTES: usize = 1024;
 
-/// All that a node has signed since some time.
+/// The set of changes that a node has signed since a given time.
 #[derive(Debug, Clone)]
 pub struct Deeds {
     node: NodeId,
-    /// Of each start of the node, the number of its first change since then.
+    /// For each incarnation of the node, the first sequence number in scope.
     from: BTreeMap<Writer, u64>,
-    /// Earlier changes that are dated ahead. They say nothing of the time of those after them.
+    /// Earlier changes that are dated in the future. They imply nothing about the time of later
+    /// changes.
     ahead: BTreeSet<Dot>,
-    /// Other keys, of which all changes count.
+    /// Other nodes, all of whose changes are in scope.
     others: BTreeSet<NodeId>,
 }
 
 impl Deeds {
-    /// What the node has signed since this time. Both times are in milliseconds since 1970.
+    /// Selects the changes that `node` has signed since `since_ms`. Both times are in milliseconds
+    /// since the Unix epoch.
     pub fn of(replica: &Replica, node: NodeId, since_ms: u64, now_ms: u64) -> Self {
         let mut deeds =
             Self { node, from: BTreeMap::new(), ahead: BTreeSet::new(), others: BTreeSet::new() };
@@ -53,22 +56,22 @@ impl Deeds {
         deeds
     }
 
-    /// The same with all that these keys have signed, at any time.
+    /// Adds every change that these other nodes have signed, at any time.
     #[must_use]
     pub fn and_all_of(self, mut others: BTreeSet<NodeId>) -> Self {
         others.remove(&self.node);
         Self { others, ..self }
     }
 
-    /// Whether this change is one of them.
+    /// Returns whether the change with this dot is in scope.
     pub fn include(&self, dot: &Dot) -> bool {
         self.from.get(&dot.writer).is_some_and(|from| dot.seq >= *from)
             || self.ahead.contains(dot)
             || self.others.contains(&dot.writer.node)
     }
 
-    /// Those that are kept, the settings and the Data Center's own records alike. Those that
-    /// are kept only as quotations count whatever their time.
+    /// Returns the stored changes in scope, for both settings and system records. Changes that
+    /// survive only as quotations are included regardless of their time.
     pub fn changes<'r>(&self, replica: &'r Replica) -> impl Iterator<Item = &'r SignedChange> {
         let keys = self.others.iter().chain([&self.node]);
         let signed =
@@ -84,7 +87,8 @@ impl Deeds {
             .chain(BTreeMap::from_iter(quoted.map(|change| (change.hash(), change))).into_values())
     }
 
-    /// What takes them back, document by document; at or below a path, if one is given.
+    /// Returns the plan that undoes these changes in each settings document, optionally only at or
+    /// below a path.
     pub fn undoing<'r>(
         &self,
         replica: &'r Replica,
@@ -101,8 +105,8 @@ impl Deeds {
         })
     }
 
-    /// The edits that take them back, as many as fit in one commit with room for `others`. Once these
-    /// are written, the next call answers with the rest.
+    /// Returns as many undo edits as fit in one commit, reserving space for `others` more changes.
+    /// Once these are written, the next call returns the rest.
     pub fn edits(
         &self,
         replica: &Replica,
@@ -117,7 +121,7 @@ impl Deeds {
     }
 }
 
-/// The first of these edits, as many as fit in one commit with room for `others`.
+/// Takes as many of `edits` as fit in one commit, reserving space for `others` more changes.
 pub fn for_one_commit(
     edits: impl Iterator<Item = (Path, Edit)>,
     others: usize,
@@ -132,8 +136,8 @@ pub fn for_one_commit(
 }
 
 impl Undoing {
-    /// The edit that it comes to, for as many fields as one change names; `None` where nothing can be
-    /// taken back.
+    /// Converts the plan into an edit of at most [`FIELDS_MAX`] fields. Returns `None` if there is
+    /// nothing to undo.
     fn edit(self) -> Option<Edit> {
         let set: BTreeMap<_, _> = self.set.into_iter().take(FIELDS_MAX).collect();
         let unset: BTreeSet<_> = self.unset.into_iter().take(FIELDS_MAX - set.len()).collect();
@@ -143,13 +147,12 @@ impl Undoing {
 }
 
 impl Replica {
-    /// The keys that have signed the changes which are kept.
+    /// Returns the nodes that signed the stored changes.
     pub fn signers(&self) -> impl Iterator<Item = NodeId> {
         self.by_node.keys().copied()
     }
 
-    /// The changes of a node that are kept: those of each of its starts together, in the order in
-    /// which they were written.
+    /// Returns the stored changes of a node, grouped by incarnation and in sequence order.
     pub fn signed_by(&self, node: NodeId) -> impl Iterator<Item = &SignedChange> {
         let writer = |incarnation| Writer { node, incarnation };
         let (first, last) = (writer(0), writer(u64::MAX));
@@ -169,22 +172,22 @@ mod tests {
     use super::*;
     use crate::{Change, Document, Field};
 
-    /// The time at which the tests take something back: before history grows too old.
+    /// The time at which the tests revert changes, before history expires.
     const LATER_MS: u64 = 2_100_000_000;
 
-    /// What a document shows.
+    /// Returns the live fields of the test document.
     fn fields(replica: &Replica) -> BTreeMap<Field, Value> {
         let fields = replica.document(&path()).into_iter().flat_map(Document::fields);
         fields.map(|(field, value, _)| (field.clone(), value.clone())).collect()
     }
 
-    /// Writes as this node, and returns the time of the next write.
+    /// Writes to the test document and returns the time for the next write.
     fn write(replica: &mut Replica, edit: Edit, at_ms: u64) -> u64 {
         let _ = replica.write(&path(), edit, actor(), 1, now(at_ms));
         at_ms + 1
     }
 
-    /// Merges all that `from` keeps.
+    /// Merges all changes that `from` stores.
     fn learn(to: &mut Replica, from: &Replica) {
         for node in 0..4 {
             for change in from.signed_by(key(node).node_id()) {
@@ -193,7 +196,8 @@ mod tests {
         }
     }
 
-    /// Takes back what a node wrote, on another node, in one commit.
+    /// Reverts the writes of `node` in one commit on `replica`. Returns the fields that cannot be
+    /// restored.
     fn take_back(replica: &mut Replica, node: u8, since_ms: u64) -> BTreeSet<Field> {
         let deeds = Deeds::of(replica, key(node).node_id(), since_ms, LATER_MS);
         let lost = deeds.undoing(replica, None).flat_map(|(_, undoing)| undoing.lost).collect();
@@ -205,7 +209,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whoever wrote what, in whatever order and with whatever knowledge.
+        /// Holds for any writers, order and causal history.
         #[test]
         fn what_others_wrote_stays_and_the_rest_is_theirs_again(steps in steps(), node in 0u8..3) {
             let mut judge = replica(3);
@@ -236,7 +240,7 @@ mod tests {
             prop_assert!(deeds.edits(&judge, None, 0).is_empty(), "a second time finds nothing");
         }
 
-        /// A node that is taken over knows all, and does what it likes.
+        /// The compromised node has seen every change and makes arbitrary writes.
         #[test]
         fn a_document_is_as_it_was_before_the_node_was_taken_over(
             before in steps(),
@@ -272,7 +276,7 @@ mod tests {
         learn(&mut owned, &honest);
         write(&mut owned, set(0, 66), 2_000);
         write(&mut owned, set(1, 67), 2_001);
-        // The first value is superseded, and so the only history there is.
+        // The first value is superseded, so it is the only history to evict.
         let outputs = owned.compact();
         owned.committed(&outputs.commit);
         let mut judge = replica(3);
@@ -281,7 +285,7 @@ mod tests {
         assert_eq!(fields(&judge), [(field(0), json!(66))].into());
     }
 
-    /// The host that was taken over dates its changes back.
+    /// The compromised host backdates its changes.
     #[test]
     fn a_change_is_no_earlier_than_what_its_writer_had_seen_or_written() {
         let (mut honest, mut owned) = (replica(0), replica(1));

@@ -1,18 +1,18 @@
-//! A document: what its changes say together, whatever the order in which they came.
+//! The document CRDT: a map of multi-value registers with a last-writer-wins view.
 //!
-//! The state is a function of the *set* of changes merged, which makes the merge commutative,
-//! associative and idempotent (Shapiro et al., "Conflict-free Replicated Data Types", 2011). For
-//! each field, the changes that touched it and that no other change had seen are its *siblings*.
-//! The field shows the latest sibling; the other siblings were written without knowledge of it, and
-//! stay as conflicts until a change has seen them. A removal hides the writes that did not know of
-//! it and are not later. So stamps decide between concurrent changes only: a write supersedes every
-//! change that it saw, and no removal that it saw hides it, whatever the clocks said.
+//! The state depends only on the *set* of merged changes, so merging is commutative, associative
+//! and idempotent (Shapiro et al., "Conflict-free Replicated Data Types", 2011). The *siblings* of
+//! a field are the changes to it that no other change has seen. The latest sibling provides the
+//! value; the others are concurrent, and remain as conflicts until a change supersedes them. A
+//! removal hides concurrent writes that are not newer. Timestamps thus only order concurrent
+//! changes: regardless of clocks, a write supersedes every change that it saw, and is never hidden
+//! by a removal that it saw.
 //!
-//! For each field, a change names all changes that its writer had seen there, not only the last
-//! (dotted version vector sets: Almeida et al., "Scalable and Accurate Causality Tracking for
-//! Eventually Consistent Stores", 2014). So the siblings alone name everything that was superseded.
-//! A node may forget the changes in between, and a node that comes late or restarts still sees no
-//! false conflict.
+//! For each field, a change carries its full causal context and not only its predecessor (dotted
+//! version vector sets: Almeida et al., "Scalable and Accurate Causality Tracking for Eventually
+//! Consistent Stores", 2014). The siblings alone therefore identify everything that is superseded,
+//! so intermediate changes can be evicted without causing false conflicts on a node that lags or
+//! restarts.
 
 mod settled;
 mod trying;
@@ -34,26 +34,26 @@ use super::vector::{Dot, Writer, digest};
 pub use trying::{Trials, Tried};
 pub use undoing::Undoing;
 
-/// Of how many fields a removal names the siblings where it cannot name all.
+/// Maximum number of fields whose siblings a removal references, if it cannot reference all.
 const FIELDS_NAMED_MAX: usize = NAMED_MAX / 2;
 
-/// How two writes to one field are settled.
+/// How writes to one field are merged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Law {
-    /// The later stamp wins; of concurrent writes the earlier stays as a conflict.
+    /// The later stamp wins. An earlier concurrent write remains as a conflict.
     LastWriterWins,
-    /// Once set, set for ever: no change takes it back. Every change that set it is kept, and the
-    /// earliest shows.
+    /// Write-once: no change can overwrite or unset the field. Every change that sets it is kept,
+    /// and the earliest provides the value.
     Terminal,
 }
 
-/// The terminal fields by which something ends, in all of the Data Center's own records.
+/// The terminal fields that end a membership, an invitation or any other system record.
 pub(super) const ENDING_FIELDS: [&str; 2] = ["removed", "revoked"];
 
-/// The other terminal fields in the record of a member.
+/// The other terminal fields of a member record.
 const MEMBER_FIELDS: [&str; 4] = ["admitted", "again", QUOTED, TWICE];
 
-/// Whether a field of this document is terminal.
+/// Returns whether a field of this document is terminal (write-once).
 pub(super) fn is_terminal(path: &Path, field: &Field) -> bool {
     path.is_reserved() && ENDING_FIELDS.contains(&field.as_str())
         || path.is_of_member() && MEMBER_FIELDS.contains(&field.as_str())
@@ -63,32 +63,32 @@ fn law(path: &Path, field: &Field) -> Law {
     if is_terminal(path, field) { Law::Terminal } else { Law::LastWriterWins }
 }
 
-/// One side of a conflict: a change, and what it says of the field in question.
+/// One side of a conflict: a change and its value for the field.
 #[derive(Debug, Clone)]
 pub struct Side {
-    /// The whole change, for the part shown may make sense only beside the rest.
+    /// The whole change, since the value may only make sense together with its other fields.
     pub change: SignedChange,
-    /// The value that the change gives the field; `None` where it takes the field away.
+    /// The value that the change sets; `None` if it deletes the field.
     pub value: Option<Value>,
 }
 
-/// Writes to one field that did not know of each other.
+/// Concurrent writes of different values to one field.
 #[derive(Debug, Clone)]
 pub struct Conflict {
     /// The field.
     pub field: Field,
-    /// What the field shows everywhere.
+    /// The side that provides the current value on all nodes.
     pub winner: Side,
-    /// The sides that the field does not show, latest first.
+    /// The other sides, newest first.
     pub losers: Vec<Side>,
 }
 
-/// What a document can forget when room is needed.
+/// History that can be evicted to free space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Yield {
-    /// A change that is wholly superseded.
+    /// A fully superseded change.
     Whole(Stamp, Dot),
-    /// The superseded values of a change that is not wholly superseded.
+    /// The superseded values of a partly superseded change.
     Part(Stamp, Dot),
 }
 
@@ -102,43 +102,41 @@ impl Yield {
     }
 }
 
-/// What the changes to one path say together.
+/// The merged state of all changes to one path.
 #[derive(Debug, Clone, Default)]
 pub struct Document {
     fields: SmallMap<Field, Register>,
-    /// The removals that no other change had seen: they are in conflict with what the document
-    /// shows.
+    /// Removals that no other change has seen. They conflict with any live field.
     removals: RareRegister,
-    /// The removals that no other removal has taken over. Only they name what they superseded,
-    /// whatever was written since; and they hide concurrent writes that are not later.
+    /// Removals that no other removal has replaced. They are the only record of what they
+    /// superseded, whatever was written since, and they hide concurrent writes that are not newer.
     tombs: RareRegister,
-    /// All changes that are kept, in the order of their stamps.
+    /// All stored changes, in stamp order.
     history: SmallMap<Stamp, Kept>,
-    /// The stamps of the changes in `history` that are wholly superseded.
+    /// The stamps of the fully superseded changes in `history`.
     superseded: SmallMap<Stamp, ()>,
-    /// How many bytes the changes take. Invariant: the sum over `history`.
+    /// Storage used by the changes. Invariant: equals the sum over `history`.
     sizes: Sizes,
-    /// What the [`tag`](Self::tag) is made of: the sum of [`SignedChange::mark`] over the changes that
-    /// are not wholly superseded.
+    /// The basis of the [`tag`](Self::tag): the sum of [`SignedChange::mark`] over the changes that
+    /// are not fully superseded.
     tag: u64,
-    /// The fields that are in a conflict.
+    /// The fields that have a conflict.
     contested: SmallMap<Field, ()>,
-    /// Whether any register may have doubts.
+    /// Whether any register may reference changes that have not arrived.
     has_doubts: bool,
-    /// Whether a change was ever a trial.
+    /// Whether any change to this document has ever been a trial.
     has_trials: bool,
-    /// How many fields show.
+    /// Number of live fields.
     shown: u32,
-    /// How many bytes these take as JSON, with their names.
+    /// JSON size of the live fields, including their names.
     shown_bytes: usize,
 }
 
 impl Document {
-    /// Merges a change that was not merged before. Answers with the changes that can be forgotten
-    /// now, wholly or in part. The merged change is among them if other changes had superseded a
-    /// part of it before it came.
+    /// Merges a new change. Returns the changes that have become fully or partly evictable,
+    /// including the new one if it arrives already superseded.
     ///
-    /// `known` tells up to which number all of a writer's changes have come.
+    /// `known` returns the sequence number up to which all of a writer's changes have arrived.
     pub(super) fn merge(
         &mut self,
         change: SignedChange,
@@ -157,9 +155,9 @@ impl Document {
         yields
     }
 
-    /// As [`merge`](Self::merge), for many changes: [`look_at_all`](Self::look_at_all) must follow
-    /// the last. Also answers whether other removals count now, which can alter what any field
-    /// shows.
+    /// Like [`merge`](Self::merge), for bulk loading: call [`look_at_all`](Self::look_at_all) after
+    /// the last change. Also returns whether the set of removals changed, which can affect every
+    /// field.
     pub(super) fn take_in(
         &mut self,
         change: SignedChange,
@@ -205,18 +203,19 @@ impl Document {
         (kept.filter_map(Yield::of).collect(), is_removal)
     }
 
-    /// Whether a change names others that have not come.
+    /// Returns whether a change references others that have not arrived.
     pub(super) fn has_doubts(&self) -> bool {
         self.has_doubts
     }
 
-    /// Whether a change names others of this writer that have not come.
+    /// Returns whether a change references changes of `writer` that have not arrived.
     pub(super) fn doubts(&self, writer: &Writer) -> bool {
         let registers = || self.fields.values().chain([&*self.removals, &*self.tombs]);
         self.has_doubts && registers().any(|register| register.doubts(writer))
     }
 
-    /// Believes what changes named of a writer up to the number up to which all of its changes have come.
+    /// Accepts the references to each writer up to the sequence number to which all of its changes
+    /// have arrived.
     pub(super) fn settle_doubts(&mut self, known: &dyn Fn(&Writer) -> u64) {
         if !mem::take(&mut self.has_doubts) {
             return;
@@ -231,13 +230,13 @@ impl Document {
         }
     }
 
-    /// Works out anew what all fields show.
+    /// Recomputes the cached state of all fields.
     pub(super) fn look_at_all(&mut self) {
         let fields: Vec<Field> = self.fields.keys().cloned().collect();
         fields.iter().for_each(|field| self.look_at(field));
     }
 
-    /// Works out anew what a field shows, and whether it is in a conflict.
+    /// Recomputes a field's cached size and conflict state.
     fn look_at(&mut self, field: &Field) {
         let is_contested =
             self.fields.get(field).is_some_and(|register| self.conflict(field, register).is_some());
@@ -253,8 +252,8 @@ impl Document {
         }
     }
 
-    /// Whether other changes have superseded all values that a change leaves out. A change that
-    /// leaves out any other value must not be merged: it would take that value away.
+    /// Returns whether all values that `change` omits are already superseded. Otherwise the change
+    /// must not be merged, because that would lose a live value.
     pub(super) fn has_superseded_what_is_left_out_of(&self, change: &SignedChange) -> bool {
         let seen = |field| {
             let register = self.fields.get(field);
@@ -269,7 +268,7 @@ impl Document {
         }
     }
 
-    /// Adds a change that is a sibling of no register yet.
+    /// Adds a change to the history, before it becomes a sibling in any register.
     fn keep(&mut self, change: SignedChange) {
         self.has_trials |= change.trial.is_some();
         let (stamp, kept) = (change.stamp(), Kept::new(change));
@@ -278,12 +277,14 @@ impl Document {
         self.superseded.insert(stamp, ());
     }
 
-    /// A change is a sibling now: of a field, or of the removals.
+    /// Records that a change became a sibling of `field`, or of a removal register if `field` is
+    /// `None`.
     fn hold(&mut self, stamp: Stamp, field: Option<&Field>) {
         self.adjust(stamp, |kept| kept.hold(field));
     }
 
-    /// These changes are siblings no more: of a field, or of the removals.
+    /// Records that these changes are no longer siblings of `field`, or of a removal register if
+    /// `field` is `None`.
     fn let_go(&mut self, gone: Vec<Stamp>, field: Option<&Field>, touched: &mut Vec<Stamp>) {
         for stamp in &gone {
             self.adjust(*stamp, |kept| kept.let_go(field));
@@ -310,13 +311,13 @@ impl Document {
         }
     }
 
-    /// How many bytes the changes to this document take.
+    /// Returns the storage used by this document's changes.
     pub(super) fn sizes(&self) -> Sizes {
         self.sizes
     }
 
-    /// How many live bytes of this document would stop being live after a write that has seen all
-    /// changes to the fields that it touches.
+    /// Returns how many live bytes `change` would free, assuming that it supersedes all changes to
+    /// the fields that it touches.
     pub(super) fn freed_by(&self, change: &Change) -> usize {
         let also = change.unset.iter().filter(|field| !change.set.contains_key(*field));
         let mut gone: BTreeMap<Stamp, Vec<&Field>> = BTreeMap::new();
@@ -334,7 +335,8 @@ impl Document {
         gone.iter().map(freed).sum()
     }
 
-    /// Whether a change had seen all siblings of the fields that it touches; of all fields, if it is a removal.
+    /// Returns whether `change` has seen all siblings of the fields that it touches, or of all
+    /// fields if it is a removal.
     pub(super) fn was_seen_by(&self, change: &Change) -> bool {
         let saw = |field: &Field| {
             let seen = || change.based_on.get(field).into_iter().flatten();
@@ -344,14 +346,14 @@ impl Document {
         if change.remove { self.fields.keys().all(saw) } else { change.touched().all(saw) }
     }
 
-    /// Whether a write to these fields would settle a conflict: a field has several siblings, or
-    /// the document shows fields although a removal is in conflict with them.
+    /// Returns whether a write to `fields` would resolve a conflict: a field has several siblings,
+    /// or a removal conflicts with the live fields.
     pub(super) fn is_contested<'a>(&self, mut fields: impl Iterator<Item = &'a Field>) -> bool {
         (!self.removals.siblings().is_empty() && self.exists())
             || fields.any(|f| self.fields.get(f).is_some_and(|r| r.siblings().len() > 1))
     }
 
-    /// Takes a superseded change out; `false` where the document has no such change.
+    /// Evicts a fully superseded change. Returns `false` if there is no such change.
     pub(super) fn forget(&mut self, stamp: Stamp, dot: Dot) -> bool {
         let is_it = |kept: &Kept| kept.change.dot == dot && kept.role() == Role::History;
         if !self.history.get(&stamp).is_some_and(is_it) {
@@ -364,8 +366,8 @@ impl Document {
         true
     }
 
-    /// Leaves the superseded values out of a change that is not wholly superseded. Answers with the
-    /// abridged change, if anything was left out.
+    /// Drops the superseded values from a partly superseded change. Returns the abridged change if
+    /// any value was dropped.
     pub(super) fn abridge(&mut self, stamp: Stamp, dot: Dot) -> Option<SignedChange> {
         let kept = self.history.get(&stamp)?;
         if kept.change.dot != dot || !kept.can_be_abridged() {
@@ -386,7 +388,7 @@ impl Document {
         Some(abridged)
     }
 
-    /// The fields that the document shows, each with its value and the change that set it.
+    /// Returns the live fields, each with its value and the change that set it.
     pub fn fields(&self) -> impl Iterator<Item = (&Field, &Value, &SignedChange)> {
         self.fields.keys().filter_map(|field| {
             let (value, change) = self.shown(field)?;
@@ -394,7 +396,7 @@ impl Document {
         })
     }
 
-    /// The value that a field shows.
+    /// Returns the current value of a field.
     pub fn value(&self, field: &str) -> Option<&Value> {
         let (field, _) = self.fields.get_key_value(field)?;
         Some(self.shown(field)?.0)
@@ -405,8 +407,8 @@ impl Document {
         Some((self.said(change, field)?, change))
     }
 
-    /// The change that decides a field: the latest of its siblings that no removal hides. A trial that is
-    /// over decides only where nothing else does.
+    /// Returns the change that determines a field's value: the newest sibling that no removal
+    /// hides. An expired trial wins only if no other sibling does.
     fn speaker<'a>(&self, field: &Field, register: &'a Register) -> Option<&'a SignedChange> {
         let first = register.siblings().first()?;
         if law(&first.path, field) == Law::Terminal {
@@ -421,15 +423,16 @@ impl Document {
         lasting.or(Some(latest).filter(|trial| self.has_seen_removals(trial)))
     }
 
-    /// Whether a change knew of all removals. One that a trial did not know of counts once the trial is over.
+    /// Returns whether `change` has seen all removals. A removal that a trial had not seen takes
+    /// effect when the trial expires.
     fn has_seen_removals(&self, change: &SignedChange) -> bool {
         let knew =
             |tomb: &SignedChange| change.removals_seen.iter().any(|s| s.stands_for(&tomb.dot));
         self.tombs.siblings().iter().all(knew)
     }
 
-    /// The latest of the removals that hide a change: the change did not know of them, and is not
-    /// later.
+    /// Returns the newest removal that hides `change`, meaning that the change did not see it and
+    /// is not newer.
     fn hidden_by(&self, change: &SignedChange) -> Option<&SignedChange> {
         let tombs = self.tombs.siblings().iter().rev();
         let mut later = tombs.take_while(|tomb| tomb.stamp() >= change.stamp());
@@ -441,14 +444,14 @@ impl Document {
         later.find(|tomb| !knew(&tomb.dot))
     }
 
-    /// The changes that touched a field and that no other change to it had seen, earliest first.
-    /// The field shows the last, unless a removal hides it; the others were written without
-    /// knowledge of the last.
+    /// Returns the changes to a field that no other change to it has seen, oldest first. The last
+    /// one provides the value, unless a removal hides it; the others are concurrent with it.
     pub fn siblings(&self, field: &str) -> impl Iterator<Item = &SignedChange> {
         self.fields.get(field).map(Register::siblings).into_iter().flatten()
     }
 
-    /// The changes that set a terminal field, and that are kept only inside other changes which quote them.
+    /// Returns the changes that set a terminal field and survive only as quotations in equivocation
+    /// evidence.
     pub fn quoted<'d>(&'d self, field: &'d str) -> impl Iterator<Item = &'d SignedChange> {
         let sets = move |change: &&SignedChange| {
             change
@@ -459,12 +462,12 @@ impl Document {
         self.siblings(QUOTED).filter_map(SignedChange::quoted).filter(sets)
     }
 
-    /// Whether any field shows.
+    /// Returns whether the document has any live field.
     pub fn exists(&self) -> bool {
         self.shown > 0
     }
 
-    /// Whether a change that is not kept here would decide any field.
+    /// Returns whether merging `change`, which is not stored here, would affect any field.
     pub(super) fn lacks(&self, change: &SignedChange) -> bool {
         let decides = |field: &Field| match law(&change.path, field) {
             Law::Terminal => change.set.contains_key(field),
@@ -480,7 +483,7 @@ impl Document {
         change.touched().any(decides) || (change.remove && removes())
     }
 
-    /// The document without one of its changes. `known` is as for [`merge`](Self::merge).
+    /// Rebuilds the document without one of its changes. See [`merge`](Self::merge) for `known`.
     pub(super) fn without(&self, dot: &Dot, known: &dyn Fn(&Writer) -> u64) -> Self {
         let mut document = Self::default();
         for kept in self.history.values().filter(|kept| kept.change.dot != *dot) {
@@ -492,47 +495,50 @@ impl Document {
         document
     }
 
-    /// All that the document can forget.
+    /// Returns all history that can be evicted.
     pub(super) fn yields(&self) -> Vec<Yield> {
         self.history.values().filter_map(Yield::of).collect()
     }
 
-    /// What the [`tag`](Self::tag) is made of.
+    /// Returns the fingerprint on which the [`tag`](Self::tag) is based.
     pub(super) fn mark(&self) -> u64 {
         self.tag
     }
 
-    /// Sixteen hex digits that are the same where the same changes decide the document, those in a
-    /// conflict included. A writer sends the tag that it saw, so that its write is refused if the
+    /// Returns the document's ETag: 16 hex digits that identify the changes in effect, including
+    /// conflicting ones. A client sends the tag that it read, so that its write is rejected if the
     /// document has changed since.
     pub fn tag(&self) -> String {
         let ended = if self.has_trials { self.mark_of_ended() } else { 0 };
         digest(&self.tag.wrapping_add(ended))
     }
 
-    /// The stamp of the [`latest`](Self::latest) change.
+    /// Returns the stamp of the [`latest`](Self::latest) change.
     pub fn stamp(&self) -> Option<Stamp> {
         self.latest().map(|change| change.stamp())
     }
 
-    /// The latest change that is not wholly superseded; where all are, the latest of all.
+    /// Returns the newest change that is not fully superseded, or the newest of all if there is
+    /// none.
     pub fn latest(&self) -> Option<&SignedChange> {
         let mut kept = self.history.values().rev();
         let held = kept.find(|kept| kept.role() != Role::History);
         held.or_else(|| self.history.values().next_back()).map(|kept| &kept.change)
     }
 
-    /// The latest stamp of all changes that are kept.
+    /// Returns the newest stamp of all stored changes.
     pub(super) fn latest_stamp(&self) -> Option<Stamp> {
         self.history.keys().next_back().copied()
     }
 
-    /// The changes that are kept, earliest first, each with `true` unless it is wholly superseded.
+    /// Returns the stored changes, oldest first, each with `false` if it is fully superseded and
+    /// `true` otherwise.
     pub fn history(&self) -> impl Iterator<Item = (&SignedChange, bool)> {
         self.history.values().map(|kept| (&kept.change, kept.role() != Role::History))
     }
 
-    /// For each of these fields, the changes that a write to it names as seen.
+    /// Returns the causal context for a write to `fields`: the changes that it must reference for
+    /// each.
     pub(super) fn seen<'a>(
         &self,
         fields: impl Iterator<Item = &'a Field>,
@@ -546,9 +552,11 @@ impl Document {
         held.collect()
     }
 
-    /// The fields that a removal supersedes: all that were ever touched. Where it names siblings only,
-    /// those that show a value or would show one, as many as it can name. It hides the others, too,
-    /// since it is later than they are, but they are in conflict with it.
+    /// Returns the fields that a removal supersedes, normally all that were ever touched.
+    ///
+    /// If the removal references only siblings, returns as many as fit of the fields that have or
+    /// would have a value. The removal is newer and so hides the remaining fields too, but
+    /// conflicts with them.
     pub(super) fn touched_fields(&self, extent: Extent) -> impl Iterator<Item = &Field> {
         let is_all = extent == Extent::All;
         let sets = move |field: &Field, register: &Register| {
@@ -558,7 +566,7 @@ impl Document {
         touched.map(|(field, _)| field).take(if is_all { usize::MAX } else { FIELDS_NAMED_MAX })
     }
 
-    /// The removals that a write must name as seen.
+    /// Returns the removals that a write must reference as seen.
     pub(super) fn removals_seen(
         &self,
         known: &dyn Fn(&Writer) -> u64,
@@ -567,8 +575,8 @@ impl Document {
         self.removals.dots(known, extent)
     }
 
-    /// The removals that a new removal takes over: those that were merged here, and those that
-    /// these took over.
+    /// Returns the removals that a new removal replaces: those merged here, and those that they
+    /// replaced.
     pub(super) fn removals_met(
         &self,
         known: &dyn Fn(&Writer) -> u64,
@@ -577,10 +585,10 @@ impl Document {
         self.tombs.dots(known, extent)
     }
 
-    /// Whether a write of this value to this field would change nothing and settle nothing.
+    /// Returns whether writing `value` to `field` would neither change it nor resolve a conflict.
     pub(super) fn says_already(&self, field: &Field, value: Option<&Value>) -> bool {
         let siblings = self.fields.get(field).map(Register::siblings).unwrap_or_default();
-        // What is written anew confirms a trial.
+        // Rewriting the value of a trial confirms it, so it is not a no-op.
         if siblings.iter().any(|change| change.trial.is_some() && !self.is_over(change)) {
             return false;
         }
@@ -599,13 +607,13 @@ impl Document {
         })
     }
 
-    /// The fields whose writers did not know of each other and did not say the same.
+    /// Returns the fields that have concurrent writes with different values.
     pub fn conflicts(&self) -> Vec<Conflict> {
         let registers = self.contested.keys().filter_map(|field| self.fields.get_key_value(field));
         registers.filter_map(|(field, register)| self.conflict(field, register)).collect()
     }
 
-    /// Whether any field is in a conflict.
+    /// Returns whether any field has a conflict.
     pub(super) fn has_conflicts(&self) -> bool {
         !self.contested.is_empty()
     }
@@ -627,7 +635,7 @@ impl Document {
         let removal = |change: &SignedChange| Side { value: None, change: change.clone() };
         let winner = match self.speaker(field, register) {
             Some(speaker) => side(speaker),
-            // The removal did not know of these writes; it hides them all.
+            // A concurrent removal hides all of these writes.
             None => removal(hidden?),
         };
         let others = siblings.iter().rev().filter(|change| !self.is_over(change)).map(side);
@@ -638,17 +646,18 @@ impl Document {
         (!losers.is_empty()).then(|| Conflict { field: field.clone(), winner, losers })
     }
 
-    /// A field whose value just after a change is not known any more: the value is left out, or a
-    /// later change had seen a change to the field that was forgotten. `None` where every field is
-    /// known, or no change prints that stamp.
+    /// Returns a field whose value just after the given change can no longer be determined, because
+    /// the value is omitted or a later change references an evicted one. Returns `None` if all
+    /// values are known, or if no change has this stamp.
     pub fn forgotten_as_of(&self, stamp_text: &str) -> Option<&Field> {
         let (past, later) = self.parted_at(self.stamped(stamp_text)?);
         self.unknown(&past, &later).pop_first()
     }
 
-    /// The document as it was at a time (milliseconds since 1970), made of the changes that are still
-    /// kept; and the fields of which it is not known any more how they stood. A change that is dated later
-    /// than now does not tell when it was made. Trials that went on then count as [`Trials`] says.
+    /// Reconstructs the document at `at_ms` (milliseconds since the Unix epoch) from the stored
+    /// changes. Also returns the fields whose value at that time is unknown, which includes any
+    /// touched by a future-dated change. `trials` selects how trials pending at that time are
+    /// treated.
     pub fn at_time(
         &self,
         at_ms: u64,
@@ -670,7 +679,7 @@ impl Document {
         (fields.collect(), unknown)
     }
 
-    /// The fields of which the changes until some moment do not tell how they stood then.
+    /// Returns the fields whose value after the `past` changes cannot be determined.
     fn unknown<'d>(
         &self,
         past: &[&'d SignedChange],
@@ -686,7 +695,7 @@ impl Document {
                 .retain(|field| !change.set.contains_key(*field) && !change.unset.contains(*field));
             unknown.extend(change.left_out());
         }
-        // A forgotten change that no earlier change had seen may have been the latest one then.
+        // An evicted change that no past change had seen may have been the latest at that time.
         let told = |field: &Field, dot: &Dot| {
             let mut seen = past.iter().filter_map(|change| change.based_on.get(field)).flatten();
             known.contains(dot) || seen.any(|seen| seen.stands_for(dot))
@@ -697,9 +706,9 @@ impl Document {
         unknown
     }
 
-    /// The fields with their values just after a change, which `revert` writes again. It is made of
-    /// the changes that are still kept: see [`forgotten_as_of`](Self::forgotten_as_of). `None`
-    /// where no change prints that stamp. Trials that went on then count as [`Trials`] says.
+    /// Reconstructs the field values just after the given change, for `revert`. Uses only the
+    /// stored changes; see [`forgotten_as_of`](Self::forgotten_as_of). Returns `None` if no change
+    /// has this stamp. `trials` selects how trials pending at that time are treated.
     pub fn as_of(&self, stamp_text: &str, trials: Trials) -> Option<BTreeMap<Field, Value>> {
         let until = self.stamped(stamp_text)?;
         let (past, _) = self.parted_at(until);
@@ -711,15 +720,14 @@ impl Document {
         Some(then.fields().map(|(field, value, _)| (field.clone(), value.clone())).collect())
     }
 
-    /// The change whose stamp prints as this text.
+    /// Returns the change whose stamp is displayed as `stamp_text`.
     fn stamped(&self, stamp_text: &str) -> Option<&SignedChange> {
         let kept = self.history.iter().find(|(stamp, _)| stamp.to_string() == stamp_text);
         kept.map(|(_, kept)| &kept.change)
     }
 
-    /// Splits the changes into `until` with all before it, and all after it. The changes that a
-    /// change saw come before it; of two changes that did not see each other, the one with the
-    /// earlier stamp comes first.
+    /// Splits the history into the changes up to and including `until`, and those after it. Causal
+    /// order comes first, and concurrent changes are ordered by stamp.
     fn parted_at(&self, until: &SignedChange) -> (Vec<&SignedChange>, Vec<&SignedChange>) {
         let changes = self.history.values().map(|kept| &kept.change);
         changes.partition(|change| {
@@ -729,9 +737,9 @@ impl Document {
         })
     }
 
-    /// Takes out superseded changes, oldest first, but for the `keep` latest. A change goes where
-    /// it is older than `before_ms`, or where the document's changes take more than `bytes`, if
-    /// `forgettable` allows it. Answers with the changes that went.
+    /// Evicts superseded changes, oldest first, always keeping the newest `keep`. A change is
+    /// evicted if `forgettable` allows it, and it is older than `before_ms` or the document's
+    /// changes exceed `bytes`. Returns the evicted changes.
     pub(super) fn prune(
         &mut self,
         keep: usize,
@@ -757,17 +765,17 @@ impl Document {
         forgotten
     }
 
-    /// The name of a field that any kept change has touched, as the document holds it.
+    /// Returns the document's own copy of a field name, if any stored change touches that field.
     pub fn field(&self, name: &Field) -> Option<&Field> {
         self.fields.get_key_value(name).map(|(field, _)| field)
     }
 
-    /// How many fields show.
+    /// Returns the number of live fields.
     pub(super) fn count(&self) -> usize {
         self.shown as usize
     }
 
-    /// As [`count`](Self::count), with an edit applied.
+    /// Like [`count`](Self::count), as if an edit were applied.
     pub(super) fn count_with(
         &self,
         set: &BTreeMap<Field, Value>,
@@ -779,12 +787,12 @@ impl Document {
         self.count() + new - gone
     }
 
-    /// The JSON size of the fields that show, names included.
+    /// Returns the JSON size of the live fields, including their names.
     pub(super) fn size(&self) -> usize {
         self.shown_bytes
     }
 
-    /// As [`size`](Self::size), with an edit applied.
+    /// Like [`size`](Self::size), as if an edit were applied.
     pub(super) fn size_with<'a>(
         &self,
         set: impl Iterator<Item = (&'a Field, &'a Value)> + Clone,
@@ -796,7 +804,7 @@ impl Document {
         self.size() - gone + new
     }
 
-    /// Whether all that is counted is what a look at the whole document finds.
+    /// Returns whether the cached counters match a full recomputation.
     #[cfg(test)]
     pub(super) fn is_counted_right(&self) -> bool {
         let contested = |field: &&Field| {
@@ -812,19 +820,19 @@ impl Document {
             && self.tag == live.fold(0, |tag: u64, (change, _)| tag.wrapping_add(change.mark()))
     }
 
-    /// How many bytes a field takes as JSON, with its name; 0 where it does not show.
+    /// Returns the JSON size of a field including its name, or 0 if it is not live.
     fn bytes_of(&self, field: &Field) -> usize {
         self.fields.get(field).map_or(0, |register| register.shown_bytes as usize)
     }
 }
 
-/// Whether a change says that its writer had seen another one of the document.
+/// Returns whether the causal context of `change` covers `other`.
 fn saw(change: &Change, other: &Dot) -> bool {
     let of_fields = change.based_on.values().flatten();
     of_fields.chain(&change.removals_seen).any(|seen| seen.stands_for(other))
 }
 
-/// How many bytes a field takes as JSON, with its name. A document has far less than 4 GB.
+/// Returns the JSON size of a field including its name. Documents are far smaller than 4 GB.
 fn shown_bytes(field: &Field, value: &Value) -> u32 {
     u32::try_from(field.as_str().len() + json_bytes(value)).unwrap_or(u32::MAX)
 }

@@ -15,12 +15,12 @@ pub const ROOT: &str = "@epoch/";
 /// The name prefix of the fields that hold a wrapped key.
 pub const KEY: &str = "key:";
 
-/// Why a value cannot be opened.
+/// The reason that a sealed value cannot be decrypted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unopened {
-    /// This node does not have the key of the epoch. These nodes have it.
+    /// This node does not have the epoch's key. The listed nodes do.
     NoKey(Vec<NodeId>),
-    /// It was sealed for another place, or in another Data Center, or it was altered.
+    /// The value was sealed for another field, document or cluster, or was tampered with.
     Strange,
 }
 
@@ -50,7 +50,7 @@ impl Replica {
     /// Decrypts a sealed value.
     ///
     /// # Errors
-    /// [`Unopened`].
+    /// [`Unopened`] if the key is missing or the value is invalid.
     pub fn open(&self, path: &Path, field: &Field, value: &Value) -> Result<Value, Unopened> {
         let id = epoch_of(value).ok_or(Unopened::Strange)?;
         let document = self.document(&epoch_path(&id)).ok_or(Unopened::NoKey(Vec::new()))?;

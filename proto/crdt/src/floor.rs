@@ -1,25 +1,26 @@
-//! Floors: what every member holds, so that nobody has to name or keep it for the others any more.
+//! The garbage-collection watermark: changes that every member has stored. Tombstones and causal
+//! metadata below it can be dropped.
 //!
-//! Without floors a replica grows for ever: each start of an agent adds a writer to the vector, each
-//! write names all that was ever seen of its fields, and what says that a document is gone must stay.
-//! So the members agree on *cuts* from time to time (causal stability: Baquero, Almeida and Shoker,
-//! "Making Operation-Based CRDTs Operation-Based", 2014, without its clocks). One member proposes a
-//! [`Cut`]. Each member that holds all of it on disk agrees, by its signature ([`Replica::agree`]). When
-//! all have agreed, each adds the cut to its [`Floor`] ([`Replica::add`]):
+//! Without it a replica grows forever: each agent start adds a writer to the version vector, each
+//! write references the whole history of its fields, and tombstones must be kept. So the members
+//! periodically agree on a causally stable cut (Baquero, Almeida and Shoker, "Making
+//! Operation-Based CRDTs Operation-Based", 2014, without its clocks). One member sends a [`Cut`],
+//! and each member that has all of it on disk signs an acknowledgement ([`Replica::agree`]). Once
+//! all have signed, each applies the round to its [`Floor`] ([`Replica::add`]):
 //!
-//! - A writer that writes no more is *closed*: eight bytes are left of it, beside its changes.
-//! - A write no longer names what a change below the floor had superseded (`Document::settle`).
-//! - A change that only says that something is gone is forgotten, with what it had superseded.
+//! - An inactive writer is *closed*: apart from its changes, only an 8-byte hash of it remains.
+//! - Writes stop referencing what a change below the watermark has superseded (`Document::settle`).
+//! - Tombstones are dropped, together with the changes that they superseded.
 //!
-//! A cut holds whatever else is agreed before it or after it: each part of it is true for good once
-//! all members have said it. So two cuts that are proposed at once may both come about, in either
-//! order. A floor is known by the exclusive or of its cuts' hashes, which no order changes.
+//! Rounds commute, because what all members have acknowledged stays true. Two concurrent proposals
+//! may therefore both succeed, in either order. A watermark is identified by the XOR of its rounds'
+//! hashes, which is order-independent.
 //!
-//! Two replicas exchange changes only while they stand on one floor. A member that missed the end of
-//! an agreement is told the cut, and adds it. A node that does not hold what a floor rests on has a
-//! disk that was rolled back or damaged, or was let in by a member that did not hold it yet. It
-//! *returns* ([`Replica::returned`]): it takes over all that a member holds, at once, and adds the
-//! changes that only it has.
+//! Two replicas exchange changes only while they have the same watermark. A member that missed the
+//! end of a round is sent the round and applies it. A node can lack changes below the watermark if
+//! its disk was rolled back or damaged, or if it was admitted by a member that did not have them
+//! yet. It then *resyncs* ([`Replica::returned`]): it atomically adopts a member's full snapshot,
+//! and adds the changes that only it has.
 //!
 //! [`Replica::agree`]: super::Replica::agree
 //! [`Replica::add`]: super::Replica::add
@@ -36,77 +37,77 @@ use serde_bytes::ByteArray;
 
 use super::vector::{Dot, Vector, Writer, hash};
 
-/// How many of the latest cuts a floor keeps, for members that missed one of them.
+/// Number of recent GC rounds that a watermark keeps for members that missed one.
 pub const LATEST_MAX: usize = 3;
 
-/// How many writers one cut closes at most.
+/// Maximum number of writers closed in one GC round.
 pub const CLOSED_MAX: usize = 1024;
 
-/// How many changes one cut forgets at most.
+/// Maximum number of tombstones dropped in one GC round.
 pub const MARKERS_MAX: usize = 1024;
 
-/// How large an encoded cut may be, with the signatures of a thousand members. One frame of a session
-/// holds the latest cuts of a floor.
+/// Maximum size of an encoded GC certificate, with the signatures of a thousand members. A
+/// watermark's recent rounds fit in one sync frame.
 pub const AGREED_BYTES_MAX: usize = 500 * 1024;
 
-/// How many writers that go on one cut names at most.
+/// Maximum number of open writers in the vector of one GC proposal.
 pub(super) const NAMED_MAX: usize = 3500;
 
-/// How large an encoded floor may be. It has room for some 400,000 closed writers: 1,000 nodes that
-/// are restarted once a week take eight years to fill it.
+/// Maximum size of an encoded watermark. It fits about 400,000 closed writers, which is eight years
+/// of weekly restarts of 1,000 nodes.
 pub const FLOOR_BYTES_MAX: usize = 4_000_000;
 
-/// Up to which size of the floor writers are closed.
+/// Maximum total number of closed writers in a watermark.
 const CLOSED_IN_ALL_MAX: usize = 300_000;
 
-/// Tells floors apart.
+/// The version of a GC watermark: its number of rounds and its ID.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FloorMark {
-    /// How many cuts it was made of.
+    /// Number of GC rounds applied.
     #[serde(rename = "n")]
     pub cuts: u64,
-    /// The exclusive or of their hashes.
+    /// The XOR of the rounds' hashes.
     #[serde(rename = "x")]
     pub id: u64,
 }
 
-/// A writer that writes no more, with the numbers of its changes.
+/// An inactive writer to be closed, with the sequence numbers of its changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Closing {
     /// The writer.
     #[serde(rename = "w")]
     pub writer: Writer,
-    /// Up to which number its changes were seen.
+    /// The sequence number up to which all of its changes were seen.
     #[serde(rename = "q")]
     pub seen: u64,
-    /// The numbers of its changes behind a gap. The changes in the gap were lost with their writer.
+    /// The sequence numbers of its changes after a gap. The changes in the gap were lost with the
+    /// writer.
     #[serde(rename = "b", default, skip_serializing_if = "Vec::is_empty")]
     pub beyond: Vec<u64>,
 }
 
-/// What the members agree on at once.
+/// A proposal for one GC round: a causally stable cut.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cut {
-    /// The floor on which it rests, by its id.
+    /// The ID of the watermark that the proposal builds on.
     #[serde(rename = "a")]
     pub after: u64,
-    /// What every member holds on disk of the writers that go on.
+    /// The changes of open writers that every member has on disk.
     #[serde(rename = "v")]
     pub vector: Vector,
-    /// The writers that are closed.
+    /// The writers to close.
     #[serde(rename = "c", default)]
     pub closes: Vec<Closing>,
-    /// The changes that are forgotten although nothing supersedes them. Each says only that a field
-    /// or a document is gone.
+    /// The tombstones to drop. Each only deletes a field or a document, and nothing supersedes it.
     #[serde(rename = "f", default)]
     pub forgets: Vec<Dot>,
-    /// Who has to agree, by [`Membership::mark`](super::Membership::mark).
+    /// The members that must acknowledge, as a [`Membership::mark`](super::Membership::mark).
     #[serde(rename = "m")]
     pub members: u64,
 }
 
 impl Cut {
-    /// What the cut adds to the id of a floor.
+    /// Returns the hash that this round contributes to the watermark ID.
     pub fn id(&self) -> u64 {
         u64::from_be_bytes(hash(self))
     }
@@ -116,7 +117,7 @@ impl Cut {
     }
 }
 
-/// The signature of a member that agrees to a cut.
+/// A member's signed acknowledgement of a GC proposal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Consent(pub(super) ByteArray<SIGNATURE_LEN>);
@@ -126,16 +127,16 @@ impl Consent {
         Self(ByteArray::new(key.sign(Domain::Cut, &cut.encode())))
     }
 
-    /// Whether this member agreed to this cut.
+    /// Returns whether this is a valid signature of `member` for the proposal.
     pub fn is_of(&self, member: &NodeId, cut: &Cut) -> bool {
         member.verify(Domain::Cut, &cut.encode(), &self.0).is_ok()
     }
 }
 
-/// A cut, and the members that agreed to it.
+/// A GC proposal together with the members' acknowledgements.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Agreed {
-    /// The cut.
+    /// The proposal.
     #[serde(rename = "c")]
     pub cut: Cut,
     /// The members, each with its signature.
@@ -144,8 +145,8 @@ pub struct Agreed {
 }
 
 impl Agreed {
-    /// Whether all who had to agree did so. This node must be one of them or, where it was let in since,
-    /// must know no other member that is none of them.
+    /// Returns whether all required members have signed. In addition, this node must be a signer
+    /// or, if it was admitted later, all other members that it knows must be signers.
     pub fn is_by_all<'a>(&self, me: &NodeId, others: impl IntoIterator<Item = &'a NodeId>) -> bool {
         let signers: BTreeSet<NodeId> = self.consents.iter().map(|(node, _)| *node).collect();
         let is_known =
@@ -159,74 +160,74 @@ impl Agreed {
                 .all(|(node, consent)| node.verify(Domain::Cut, &bytes, &consent.0).is_ok())
     }
 
-    /// Its binary form.
+    /// Encodes the certificate.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads a cut with its signatures.
+    /// Decodes a certificate.
     ///
     /// # Errors
-    /// [`DecodeError`], for bytes of any content.
+    /// [`DecodeError`] if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, AGREED_BYTES_MAX)
     }
 }
 
-/// All that the members have agreed on so far.
+/// The GC watermark: the combined result of all GC rounds so far.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Floor {
     #[serde(rename = "m")]
     mark: FloorMark,
-    /// What every member holds of the writers that are not closed.
+    /// The changes of open writers that every member has.
     #[serde(rename = "v")]
     vector: Vector,
-    /// The closed writers, by [`Writer::mark`].
+    /// The closed writers, each as its [`Writer::mark`].
     #[serde(rename = "c")]
     closed: BTreeSet<u64>,
-    /// The latest cuts, the last one last. Invariant: at most [`LATEST_MAX`], for
-    /// [`rests_on`](Self::rests_on) tries every choice of them.
+    /// The most recent rounds, oldest first. Invariant: at most [`LATEST_MAX`], because
+    /// [`rests_on`](Self::rests_on) tries every subset.
     #[serde(rename = "l", deserialize_with = "latest")]
     latest: Vec<Agreed>,
 }
 
 impl Floor {
-    /// Which floor it is.
+    /// Returns the version of this watermark.
     pub fn mark(&self) -> FloorMark {
         self.mark
     }
 
-    /// Whether every member holds a change, or knows that it is superseded.
+    /// Returns whether every member has this change or knows that it is superseded.
     pub fn covers(&self, dot: &Dot) -> bool {
         self.vector.covers(dot) || self.has_closed(&dot.writer)
     }
 
-    /// Whether a writer is closed.
+    /// Returns whether a writer is closed.
     pub fn has_closed(&self, writer: &Writer) -> bool {
         !self.closed.is_empty() && self.closed.contains(&writer.mark())
     }
 
-    /// How many writers are closed.
+    /// Returns the number of closed writers.
     pub fn closed(&self) -> usize {
         self.closed.len()
     }
 
-    /// How many more writers one cut may close.
+    /// Returns how many writers the next round may close.
     pub(super) fn room(&self) -> usize {
         CLOSED_IN_ALL_MAX.saturating_sub(self.closed.len()).min(CLOSED_MAX)
     }
 
-    /// The latest cuts, the last one last.
+    /// Returns the most recent GC rounds, oldest first.
     pub fn latest(&self) -> &[Agreed] {
         &self.latest
     }
 
-    /// Whether a cut was added lately.
+    /// Returns whether this round is among the most recent ones.
     pub(super) fn has(&self, cut: &Cut) -> bool {
         self.latest.iter().any(|latest| latest.cut == *cut)
     }
 
-    /// Whether this is the floor of that id, or would be without some of its latest cuts.
+    /// Returns whether `id` identifies this watermark, possibly without some of its recent rounds.
     pub fn rests_on(&self, id: u64) -> bool {
         if self.mark.id == id {
             return true;
@@ -239,7 +240,7 @@ impl Floor {
         (0..1 << latest.len()).any(|some| without(some) == id)
     }
 
-    /// The floor with one more cut.
+    /// Returns a copy with one more GC round applied.
     #[must_use]
     pub fn with(&self, agreed: &Agreed) -> Self {
         let mut floor = self.clone();
@@ -247,7 +248,7 @@ impl Floor {
         floor
     }
 
-    /// Adds a cut.
+    /// Applies a GC round.
     pub fn add(&mut self, agreed: &Agreed) {
         let cut = &agreed.cut;
         self.mark = FloorMark { cuts: self.mark.cuts + 1, id: self.mark.id ^ cut.id() };
@@ -262,21 +263,22 @@ impl Floor {
         self.latest.drain(..surplus);
     }
 
-    /// Its binary form.
+    /// Encodes the watermark.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads a floor.
+    /// Decodes a watermark.
     ///
     /// # Errors
-    /// [`DecodeError`], for bytes of any content.
+    /// [`DecodeError`] if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, FLOOR_BYTES_MAX)
     }
 }
 
-/// Reads the latest cuts of a floor, which may come from another node or out of a file.
+/// Deserializes the recent rounds and enforces their limit, since they may come from a peer or a
+/// file.
 fn latest<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Agreed>, D::Error> {
     let latest = Vec::<Agreed>::deserialize(from)?;
     match latest.len() {
@@ -314,7 +316,7 @@ mod tests {
         assert_eq!(Agreed::decode(&one.encode()).unwrap(), one);
     }
 
-    /// With 32 latest cuts, the search for what a floor rests on would take minutes.
+    /// With 32 recent rounds, the subset search would take minutes.
     #[test]
     fn a_floor_with_more_latest_cuts_than_it_keeps_is_refused() {
         let mut floor = Floor { latest: vec![cut(0, 1, 2); LATEST_MAX], ..Floor::default() };

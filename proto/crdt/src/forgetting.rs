@@ -1,8 +1,7 @@
-//! A node may forget history, and nobody may notice: neither in what it shows, nor in what it
-//! sends.
+//! Tests that evicting history changes neither a node's documents nor the result of syncing from
+//! it.
 //!
-//! Each test guards against a failure that the simulation found, or that we found by asking what it
-//! might find.
+//! Each test guards against a failure that the simulator found, or that we expected it might find.
 
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use serde_json::json;
 use super::laws::{DC, actor, field, key, now, path, replica, set, shown};
 use super::*;
 
-/// A replica that keeps no superseded change, except one that its vector does not cover yet.
+/// Returns a replica that keeps no superseded changes, except those beyond its version vector.
 fn forgetful(n: u8) -> Replica {
     let limits = Limits {
         history_changes: 0,
@@ -22,7 +21,7 @@ fn forgetful(n: u8) -> Replica {
     Replica::new(DC, key(n), limits)
 }
 
-/// Merges changes into a node and stores them.
+/// Merges changes into a node and commits them.
 fn keep(node: &mut Replica, changes: &[SignedChange]) {
     for change in changes {
         let outputs = node.merge(change.clone(), false, now(9000));
@@ -36,7 +35,7 @@ fn write_stored(node: &mut Replica, edit: Edit, wall_ms: u64) -> SignedChange {
     written.change.expect("the write says something new")
 }
 
-/// Gives `late` what it lacks, from a node that has forgotten all that it could.
+/// Syncs `late` from `from`, which may have evicted its history.
 fn catch_up(late: &mut Replica, from: &Replica) {
     let (changes, seen) = from.delta(late.durable_vector());
     keep(late, &changes);
@@ -44,9 +43,9 @@ fn catch_up(late: &mut Replica, from: &Replica) {
     late.committed(&outputs.commit);
 }
 
-/// Three writes to one field each knew of the write before. A node forgot the middle one. A peer
-/// that had only the first write then took the third for one that did not know of the first, and
-/// showed a conflict. The node itself did the same when it was started again.
+/// Three sequential writes go to one field, and a node evicts the middle one. Neither a peer that
+/// has only the first write, nor the node itself after a restart, may treat the third write as
+/// concurrent with the first.
 #[test]
 fn what_history_forgot_in_the_middle_makes_no_conflict() {
     let both = Edit { set: [(field(0), json!(1)), (field(1), json!(1))].into(), ..Edit::default() };
@@ -77,8 +76,7 @@ fn what_history_forgot_in_the_middle_makes_no_conflict() {
     }
 }
 
-/// The same failure with two removals that did not know of each other, where the earlier one is
-/// forgotten.
+/// The same scenario with two concurrent removals, of which the earlier is evicted.
 #[test]
 fn what_a_forgotten_removal_saw_makes_no_conflict() {
     let remove = || Edit { remove: true, ..Edit::default() };
@@ -97,9 +95,9 @@ fn what_a_forgotten_removal_saw_makes_no_conflict() {
     assert_eq!(late.conflicts().count(), 0);
 }
 
-/// A node had not received a removal, but only a later write that had seen it, and then removed the
-/// document, too. Its removal replaced the first one without naming what the first one had
-/// superseded. So the superseded write came back, as a conflict.
+/// A node misses a removal, receives a later write that has seen it, and then removes the document
+/// too. If its removal replaced the first without referencing what that one superseded, the
+/// superseded write would reappear as a conflict.
 #[test]
 fn a_removal_takes_over_the_word_of_no_removal_that_it_has_not_met() {
     let remove = || Edit { remove: true, ..Edit::default() };
@@ -118,8 +116,8 @@ fn a_removal_takes_over_the_word_of_no_removal_that_it_has_not_met() {
     assert_eq!(late.conflicts().count(), 0);
 }
 
-/// A write made an old change forgettable. A session that ran before the commit sent neither
-/// change, but it sent a vector that covered the old one.
+/// A write makes an old change evictable. A sync before the commit must still send the old change,
+/// because its vector covers that change and the new one cannot be sent yet.
 #[test]
 fn a_change_is_told_until_what_superseded_it_is_on_disk() {
     let mut node = forgetful(0);
@@ -135,8 +133,8 @@ fn a_change_is_told_until_what_superseded_it_is_on_disk() {
     assert!(node.bytes() < before, "what is forgotten takes no room");
 }
 
-/// A node received a change, but its writer's change before that was lost with the writer. The
-/// vector does not tell which nodes have such a change, so the digest must.
+/// A node receives a change whose predecessor was lost with its writer. The version vector does not
+/// show which nodes have such a change, so the digest must.
 #[test]
 fn a_change_beyond_a_gap_shows_in_the_digest() {
     let mut lost = replica(0);
@@ -151,7 +149,7 @@ fn a_change_beyond_a_gap_shows_in_the_digest() {
     assert_eq!(shown(&has), shown(&lacks));
 }
 
-/// What all of these nodes can forget, each of which holds the same.
+/// Runs a GC round among nodes with identical state, and returns the certificate.
 fn agree(nodes: &mut [&mut Replica]) -> Agreed {
     let current = nodes.iter().map(|node| node.node_id()).collect();
     let members = Membership { current, ..Membership::default() };
@@ -171,8 +169,8 @@ fn add(node: &mut Replica, agreed: &Agreed) {
     node.committed(&outputs.commit);
 }
 
-/// Once all members have forgotten a removal, a new write names it no longer. A member that had not
-/// heard that all agreed took that write for one that did not know of the removal, and hid it.
+/// Once a removal is garbage-collected, new writes no longer reference it. A member that has not
+/// applied the GC round would treat such a write as concurrent with the removal, and hide it.
 #[test]
 fn a_write_that_names_less_is_heard_once_the_cut_is_added() {
     let (mut x, mut y) = (replica(0), replica(1));
@@ -183,7 +181,7 @@ fn a_write_that_names_less_is_heard_once_the_cut_is_added() {
     assert_eq!(cut.cut.forgets.len(), 1);
     add(&mut x, &cut);
     assert!(x.document(&path()).is_none() && x.bytes() == 0, "nothing is left of it");
-    // The clock of the third node is slow, and it has never heard of the document.
+    // The third node has a slow clock and has never seen the document.
     let mut late = replica(2).returned(x.holdings(), now(1000)).replica;
     let again = write_stored(&mut late, set(0, 2), 1000);
     assert!(again.removals_seen.is_empty());
@@ -198,7 +196,7 @@ fn a_write_that_names_less_is_heard_once_the_cut_is_added() {
     assert_eq!(y.conflicts().count(), 0);
 }
 
-/// A disk that was rolled back holds settings that the others have removed and forgotten.
+/// A rolled-back disk contains settings that the others have removed and garbage-collected.
 #[test]
 fn a_node_that_returns_brings_back_nothing_that_was_forgotten() {
     let (mut x, mut y) = (replica(0), replica(1));
@@ -220,15 +218,15 @@ fn a_node_that_returns_brings_back_nothing_that_was_forgotten() {
     assert_eq!(back.document(&elsewhere).unwrap().value("b"), Some(&json!(7)));
     assert!(commit.ops.iter().any(|op| matches!(op, StoreOp::Forget(dot) if *dot == first.dot)));
     assert!(news.is_empty(), "{news:?}");
-    // The others hear what only the rolled back node had written.
+    // The others receive the change that only the rolled-back node has.
     catch_up(&mut x, &back);
     catch_up(&mut back, &x);
     assert!(x.change(&written.change.unwrap().dot).is_some());
     assert_eq!(x.digest(), back.digest());
 }
 
-/// A change grew by 54 bytes with every start of an agent, since it named all that was ever seen of
-/// its field.
+/// If a change referenced its field's entire history, it would grow by 54 bytes with every agent
+/// start.
 #[test]
 fn a_write_names_nothing_that_all_have_superseded() {
     let mut node = replica(0);

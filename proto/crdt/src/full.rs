@@ -1,39 +1,39 @@
-//! Why a write finds no room, in words that say what to remove.
+//! The error for a write that exceeds the quota, with a message that shows what to remove.
 
 use std::fmt;
 
 use super::path::Path;
 use super::sizes::Bytes;
 
-/// Why there is no room for a write, and which documents take the room.
+/// A write would exceed the quota. Lists the documents that use the most space.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Full {
     /// The document that was to be written.
     pub path: Path,
     /// How many live bytes the write would add.
     pub more: usize,
-    /// How many bytes live now.
+    /// Current live bytes.
     pub live: usize,
-    /// How many bytes may live.
+    /// The quota for live bytes.
     pub limit: usize,
-    /// How many bytes history takes, which is forgotten by itself when room is needed.
+    /// Bytes used by history, which is evicted automatically when space is needed.
     pub history: usize,
-    /// The documents that take most, largest first.
+    /// The groups of documents that use the most space, largest first.
     pub largest: Vec<Holder>,
 }
 
-/// Documents that take room: all whose paths have the first part in common.
+/// The space used by all documents whose paths share the first segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holder {
-    /// The first part of their paths.
+    /// The first path segment.
     pub prefix: String,
-    /// How many there are.
+    /// The number of documents.
     pub documents: usize,
-    /// How many bytes live in them.
+    /// Their total live bytes.
     pub live: usize,
     /// The largest document.
     pub largest: Path,
-    /// How many bytes live in the largest document.
+    /// The live bytes of the largest document.
     pub largest_live: usize,
 }
 

@@ -1,5 +1,5 @@
-//! A member whose host was taken over signs what it likes, and says what it likes of others. None of it
-//! may take away what honest members write.
+//! Byzantine tests. A compromised member can sign anything and lie about other nodes, but must not
+//! be able to suppress the writes of honest members.
 
 use peerage_types::time::Hlc;
 use serde_json::json;
@@ -9,7 +9,7 @@ use super::laws::{DC, actor, field, key, now, path, replica, set, shown};
 use super::sync::Seen;
 use super::*;
 
-/// The hostile member.
+/// The index of the compromised member.
 const M: u8 = 7;
 
 fn write(node: &mut Replica, at: &Path, edit: Edit, wall_ms: u64) -> SignedChange {
@@ -29,7 +29,7 @@ fn absorb(node: &mut Replica, seen: &Seen) {
     node.committed(&outputs.commit);
 }
 
-/// A change of the hostile member, made of an honest one.
+/// Writes a valid change, applies `alter` to it, and signs the result as the compromised member.
 fn forged(node: &mut Replica, edit: Edit, alter: impl FnOnce(&mut Change)) -> SignedChange {
     let honest = write(node, &path(), edit, 3000);
     let mut change = Change::clone(&honest);
@@ -41,8 +41,8 @@ fn value(node: &Replica) -> Option<&serde_json::Value> {
     node.document(&path())?.value("a")
 }
 
-/// History was kept by stamp. A second change with the stamp of the removal took the removal's place,
-/// and the removed node was back.
+/// History is keyed by stamp. A second change with the timestamp of a member's removal must not
+/// replace the removal and bring the member back.
 #[test]
 fn no_second_change_with_the_same_stamp_takes_a_removal_back() {
     let at: Path = "@member/x".parse().unwrap();
@@ -61,8 +61,8 @@ fn no_second_change_with_the_same_stamp_takes_a_removal_back() {
     }
 }
 
-/// A member was out once its record was taken away, or its admission: without a removal, which needs
-/// more than one member's word.
+/// Deleting a member's record or admission would expel it without a removal, which needs the votes
+/// of more than one member.
 #[test]
 fn nobody_takes_the_record_of_a_member_away() {
     let at: Path = "@member/x".parse().unwrap();
@@ -81,7 +81,7 @@ fn nobody_takes_the_record_of_a_member_away() {
     }
 }
 
-/// Each node that set a terminal field is heard, and none can speak for another.
+/// Every write to a terminal field is kept, so no node can override another's vote.
 #[test]
 fn every_word_that_removes_somebody_is_kept() {
     let at: Path = "@member/x".parse().unwrap();
@@ -102,8 +102,8 @@ fn every_word_that_removes_somebody_is_kept() {
     assert_eq!(document.siblings("removed").count(), 5);
 }
 
-/// A vector was believed as it was: after one entry of 2^56 for an honest writer, all refused what
-/// that writer wrote next, and invented writers made every session too large.
+/// If a peer's vector were trusted, an entry of 2^56 for an honest writer would block that writer's
+/// later changes, and invented writers would make every sync too large.
 #[test]
 fn nothing_is_believed_of_a_writer_beyond_what_it_signed() {
     let (mut honest, mut node) = (replica(1), replica(0));
@@ -119,8 +119,8 @@ fn nothing_is_believed_of_a_writer_beyond_what_it_signed() {
     assert_eq!(value(&node), Some(&json!(2)));
 }
 
-/// A change may name only what its writer had seen. One that named all later changes of others took
-/// every later write of the field away.
+/// A change may reference only what its writer has seen. One that references future changes of
+/// other nodes must not suppress their later writes.
 #[test]
 fn no_change_supersedes_what_is_written_with_knowledge_of_it() {
     let (mut honest, mut m) = (replica(1), replica(M));
@@ -146,8 +146,8 @@ fn no_change_supersedes_what_is_written_with_knowledge_of_it() {
     }
 }
 
-/// After a stamp of the year 9999 the next honest write was later still, was acknowledged, and was
-/// taken by nobody.
+/// After a change dated at the end of the year 9999, the next honest write must not get an even
+/// later time, which every peer would reject.
 #[test]
 fn behind_the_latest_stamp_of_all_an_honest_write_is_taken() {
     let (mut honest, mut m, mut node) = (replica(1), replica(M), replica(0));
@@ -162,7 +162,8 @@ fn behind_the_latest_stamp_of_all_an_honest_write_is_taken() {
     assert_eq!(node.conflicts().count(), 0);
 }
 
-/// A change that named 33,000 writers was taken, and then the next honest change was too large.
+/// Changes that reference tens of thousands of writers must not make the next honest change too
+/// large.
 #[test]
 fn a_write_after_changes_that_name_very_much_is_taken() {
     let (mut honest, mut m, mut node) = (replica(1), replica(M), replica(0));
@@ -185,8 +186,8 @@ fn a_write_after_changes_that_name_very_much_is_taken() {
     assert_eq!(value(&node), Some(&json!(9)));
 }
 
-/// A document with very many concurrent values could not be written any more: each write would have
-/// named more changes than anybody takes.
+/// A write cannot reference all of these siblings without exceeding the limit, but the document
+/// must stay writable.
 #[test]
 fn a_document_with_very_many_concurrent_values_can_be_written_and_removed() {
     let fields = || (0..2_000).map(|n| format!("f{n}").parse::<Field>().unwrap());
@@ -217,7 +218,7 @@ fn a_document_with_very_many_concurrent_values_can_be_written_and_removed() {
     }
 }
 
-/// Two changes under one number made nodes differ for ever under equal digests.
+/// Two changes with the same dot must not leave nodes permanently diverged with equal digests.
 #[test]
 fn of_two_changes_with_one_number_all_keep_the_same_and_know_who_signed_them() {
     let mut m = replica(M);
@@ -237,7 +238,7 @@ fn of_two_changes_with_one_number_all_keep_the_same_and_know_who_signed_them() {
     }
 }
 
-/// Sessions sent all changes of such a member again and again, also after it was removed.
+/// Sync sessions must not resend an equivocator's changes forever.
 #[test]
 fn nodes_that_hold_the_same_send_nothing_of_a_member_that_signed_twice() {
     let one = write(&mut replica(M), &path(), set(0, 1), 1000);
@@ -252,7 +253,8 @@ fn nodes_that_hold_the_same_send_nothing_of_a_member_that_signed_twice() {
     assert!(here.differing(&there.parts(5), 5, there.vector()).is_empty());
 }
 
-/// Only one of the two changes supersedes an honest value, and that shows after both are superseded.
+/// Only one of the two changes supersedes an honest value, so they differ in effect even after both
+/// are superseded.
 #[test]
 fn two_changes_with_one_number_are_settled_also_after_they_are_superseded() {
     let both = [(field(0), json!(1)), (field(1), json!(1))].into();
@@ -290,7 +292,7 @@ fn who_gives_one_number_to_two_changes_is_found_out_by_the_next_change() {
     assert!(node.signed_twice().is_empty());
 }
 
-/// Brings two replicas together that have seen the same, as a session does.
+/// Reconciles two replicas with equal version vectors by comparing buckets, as a sync session does.
 fn meet(one: &mut Replica, other: &mut Replica) {
     let (ours, theirs) = (one.parts(5), other.parts(5));
     let (seen, seen_there) = (one.vector().clone(), other.vector().clone());
@@ -300,8 +302,8 @@ fn meet(one: &mut Replica, other: &mut Replica) {
     to_one.iter().for_each(|change| hear(one, change));
 }
 
-/// A member told a newcomer that it had sent all, and had left a change out. The newcomer then took
-/// the change from nobody.
+/// A member withholds a change from a new node but claims to have sent everything. The new node
+/// must still accept the change from another member.
 #[test]
 fn what_a_member_left_out_the_next_one_brings() {
     let (mut honest, mut late) = (replica(1), replica(0));
@@ -317,7 +319,7 @@ fn what_a_member_left_out_the_next_one_brings() {
     assert_eq!(honest.digest(), late.digest());
 }
 
-/// One member alone said that all had agreed to forget something, and was believed.
+/// A single member's claim that everyone acknowledged a GC round must not be accepted.
 #[test]
 fn a_cut_counts_only_with_the_signature_of_every_member() {
     let (mut one, mut other) = (replica(0), replica(1));
@@ -338,8 +340,8 @@ fn a_cut_counts_only_with_the_signature_of_every_member() {
     assert!(agreed.is_by_all(&key(0).node_id(), &current));
 }
 
-/// A change with the latest stamp of all said that it had seen all that others will ever write. It stood
-/// beside every later write, and showed.
+/// A change with the maximum timestamp claims to have seen another writer's future changes. It must
+/// not win against every later write.
 #[test]
 fn what_claims_the_future_with_the_latest_stamp_does_not_show_for_ever() {
     let (mut honest, mut m, mut node) = (replica(1), replica(M), replica(0));
@@ -352,7 +354,7 @@ fn what_claims_the_future_with_the_latest_stamp_does_not_show_for_ever() {
         });
         hear(&mut honest, &claim);
         hear(&mut node, &claim);
-        // An agent draws another number for each write, and uses it where it needs a new writer.
+        // The agent draws a new incarnation for each write, and uses it if it needs a new writer.
         let written = honest.write(&path(), set(0, 2), actor(), 100 + claimed, now(5000));
         let (written, outputs) = written.unwrap();
         honest.committed(&outputs.commit);
@@ -363,8 +365,8 @@ fn what_claims_the_future_with_the_latest_stamp_does_not_show_for_ever() {
     }
 }
 
-/// A member had another agree to something about its own old writer, and then wrote as that writer. It
-/// looked as if the other had lost something, and so would take over whatever it was given.
+/// A member gets a peer to acknowledge closing one of its old writers, then writes as that writer.
+/// If this looked like data loss, the peer would resync from whatever it was given.
 #[test]
 fn who_holds_more_than_it_signed_for_has_lost_nothing() {
     let (mut honest, mut m) = (replica(1), replica(M));
@@ -388,7 +390,7 @@ fn who_holds_more_than_it_signed_for_has_lost_nothing() {
     assert!(rolled_back.has_lost(&agreed));
 }
 
-/// 65 words of made-up keys in a member's record made every removal of it too large.
+/// Writes from many made-up keys to a member's record must not make its removal too large.
 #[test]
 fn a_record_is_written_however_many_words_it_holds() {
     let at: Path = "@member/x".parse().unwrap();

@@ -1,7 +1,7 @@
-//! The laws of the replica, shown over random histories.
+//! Property tests of the CRDT laws over random histories.
 //!
-//! A history is made by a few nodes that write and merge at random; every node that merges the same
-//! changes, in whatever order and however often, must then show the same.
+//! A few nodes write and merge at random. All nodes that merge the same changes, in any order and
+//! any number of times, must reach the same state.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ pub(super) fn set(n: u8, value: u8) -> Edit {
     Edit { set: [(field(n), json!(value))].into(), ..Edit::default() }
 }
 
-/// What one node does.
+/// An action of one node.
 #[derive(Debug, Clone)]
 pub(super) enum Step {
     Set { node: u8, field: u8, value: u8, skew: u8 },
@@ -52,7 +52,7 @@ pub(super) enum Step {
     LearnAll { node: u8 },
 }
 
-/// As [`steps`], with trials among them.
+/// Like [`steps`], with trials mixed in.
 pub(super) fn steps_and_trials() -> impl Strategy<Value = Vec<Step>> {
     let trial = (0u8..3, 0u8..3, 0u8..4, any::<bool>())
         .prop_map(|(node, field, value, is_short)| Step::Try { node, field, value, is_short });
@@ -80,7 +80,7 @@ pub(super) fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..40)
 }
 
-/// All changes that came of the steps.
+/// Runs the steps and returns all resulting changes.
 pub(super) fn history(steps: &[Step]) -> Vec<SignedChange> {
     let mut nodes = [replica(0), replica(1), replica(2)];
     let mut changes: Vec<SignedChange> = Vec::new();
@@ -98,7 +98,7 @@ pub(super) fn history(steps: &[Step]) -> Vec<SignedChange> {
             }
             Step::Remove { node } => (node, Edit { remove: true, ..Edit::default() }, 0),
             Step::Try { node, field, value, is_short } => {
-                // Over when all is merged, or not.
+                // A short trial has expired by the time of the final merge; a long one has not.
                 let until_ms = Some(if *is_short { 1_900_000 } else { 2_100_000 });
                 (node, Edit { until_ms, ..set(*field, *value) }, 0)
             }
@@ -123,7 +123,7 @@ pub(super) fn history(steps: &[Step]) -> Vec<SignedChange> {
     changes
 }
 
-/// All that a document shows and remembers, as text.
+/// Renders the test document's fields, conflicts and tag, and the version vector, for comparison.
 pub(super) fn shown(replica: &Replica) -> String {
     let Some(document) = replica.document(&path()) else { return String::new() };
     let fields: Vec<_> = document.fields().map(|(f, v, c)| (f, v, c.stamp())).collect();
@@ -200,7 +200,7 @@ proptest! {
         };
         session(&mut a, &mut b);
         session(&mut b, &mut a);
-        // What waited at the first for changes that only the second had is told now.
+        // A third session delivers changes that depended on ones that only the second node had.
         session(&mut a, &mut b);
         prop_assert_eq!(shown(&a), shown(&b));
         prop_assert_eq!(shown(&a), shown(&merged(changes)));
@@ -216,7 +216,7 @@ fn of_two_writes_that_did_not_know_of_each_other_the_loser_stays_until_settled()
     let (mut a, mut b) = (replica(0), replica(1));
     let first = written(a.write(&path(), set(0, 1), actor(), 1, now(1000)));
     let second = written(b.write(&path(), set(0, 2), actor(), 1, now(2000)));
-    // Two edits on one side do not supersede the other side's edit, which they never saw.
+    // Two edits on one side do not supersede the other side's concurrent edit.
     let third = written(b.write(&path(), set(0, 3), actor(), 1, now(3000)));
     for change in [second, third] {
         let _ = a.merge(change, false, now(3000));
@@ -355,8 +355,8 @@ fn what_is_too_large_is_refused_whole() {
     assert!(*node.vector() == Vector::default() && node.document(&path()).is_none());
 }
 
-/// Such a document could once neither be removed nor be made smaller: each edit was told that the
-/// document is too large.
+/// Concurrent writes can push a document over the size limit. Edits that shrink or remove it must
+/// still be accepted.
 #[test]
 fn a_document_that_two_sides_made_too_large_can_be_made_smaller_and_removed() {
     let (mut a, mut b) = (replica(0), replica(1));

@@ -1,9 +1,15 @@
-//! What was decided in the Data Center: documents of fields, written on any node, the same on all.
+//! The replicated settings store: a CRDT of documents that any node can write and on which all
+//! nodes converge.
 //!
-//! [`Replica`] is one node's copy. A write or a merge takes effect in memory at once and returns
-//! [`Outputs`]: what to commit, and what to send and to tell *after* the commit. The replica never
-//! shows another node what is not on this node's disk: [`Replica::durable_vector`] and
-//! [`Replica::delta`] speak of what was [`Replica::committed`] only.
+//! [`Replica`] is one node's copy. It does no I/O. A write or a merge takes effect in memory at
+//! once and returns [`Outputs`]: what to commit to disk, and what to send and notify *after* that
+//! commit. Peers only ever see durable state: [`Replica::durable_vector`] and [`Replica::delta`]
+//! cover only what was passed to [`Replica::committed`].
+//!
+//! A *writer* is one incarnation of a node's process, and a [`Dot`] (writer and sequence number)
+//! identifies a change. A writer is *closed* once the GC watermark covers all of its changes.
+//! Documents whose path starts with `@` are *system records*, such as members and invitations; the
+//! others are *settings*.
 
 pub mod change;
 mod commit;
@@ -74,29 +80,28 @@ use peerage_types::sealing::Keyring;
 use peerage_types::time::{HybridClock, Now};
 use sync::Seen;
 
-/// How large a document may be: the JSON of its fields with their names.
+/// Maximum size of a document in bytes, measured as the JSON of its fields, including their names.
 pub const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
 
-/// How many fields a document may have.
+/// Maximum number of fields in a document.
 pub const FIELDS_MAX: usize = 4096;
 
-/// What a replica keeps, and how much.
+/// Storage quotas and history retention of a replica.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// How many bytes the settings may take. A write that would make the live changes exceed this
-    /// is refused. Where live changes and history together would exceed it, the oldest history is
-    /// forgotten.
+    /// Quota for settings, in bytes. A write is rejected if the live changes would exceed it. If
+    /// live changes and history together exceed it, the oldest history is evicted.
     pub total_bytes: usize,
-    /// How many bytes the Data Center's own records may take, whatever the settings take; and how
-    /// many bytes beyond `total_bytes` the settings may take for repairs.
+    /// Separate quota for system records, in bytes. Settings may also exceed `total_bytes` by this
+    /// much for repairs.
     pub reserve_bytes: usize,
-    /// How many superseded changes of a document are kept whatever their age and size, while there
-    /// is room.
+    /// Number of superseded changes kept per document regardless of age and size, as long as the
+    /// quota allows.
     pub history_changes: usize,
-    /// How long superseded changes beyond those are kept.
+    /// Retention time for superseded changes beyond `history_changes`.
     pub history_age: Duration,
-    /// How many bytes a document's changes may take before the changes beyond `history_changes` go
-    /// early, oldest first.
+    /// Size of a document's changes, in bytes, above which those beyond `history_changes` are
+    /// evicted early, oldest first.
     pub history_bytes: usize,
 }
 
@@ -112,64 +117,68 @@ impl Default for Limits {
     }
 }
 
-/// One step of what must be on disk before anything of it is acknowledged or sent. The steps of
-/// one commit take effect together or not at all.
+/// A storage operation that must be durable before its effects are acknowledged or sent. The
+/// operations of one commit are applied atomically.
 #[derive(Debug, Clone)]
 pub enum StoreOp {
-    /// Keep a change, in place of the copy that is kept: the new copy may leave superseded values out.
+    /// Store a change, replacing any stored copy. The new copy may omit superseded values.
     Put(SignedChange),
-    /// A superseded change is not kept any more: it grew too old, or its room was needed.
+    /// Delete a superseded change that expired or was evicted to free space.
     Forget(Dot),
-    /// All of a writer's changes up to this number were seen, though not all are kept.
+    /// Record that all of a writer's changes up to this sequence number were seen, even if not all
+    /// are stored.
     Seen(Writer, u64),
-    /// The members have agreed on this cut: the floor rises by it.
+    /// Advance the GC watermark by this agreed GC round.
     Cut(Arc<Agreed>),
-    /// Keep this: it shows how many changes a writer has written whose latest is forgotten.
+    /// Store the signed head of a writer whose latest change was evicted. It proves how many
+    /// changes the writer made.
     Tally(Arc<Tally>),
-    /// Keep this floor instead of the one that is kept.
+    /// Replace the stored GC watermark.
     Floor(Arc<Floor>),
 }
 
-/// What one step of the replica must put on disk, and what its success makes true.
+/// An atomic batch of storage operations, and the version vector entries that become durable with
+/// it.
 #[derive(Debug, Clone, Default)]
 pub struct Commit {
-    /// What to store, together or not at all. Empty where nothing changed.
+    /// The operations to apply atomically. Empty if nothing changed.
     pub ops: Vec<StoreOp>,
-    /// How far the vector rises once it is stored.
+    /// The entries to which the durable version vector advances once the commit is stored.
     rises: Vec<(Writer, u64)>,
 }
 
 impl Commit {
-    /// Whether there is nothing to store.
+    /// Returns whether there is nothing to store.
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }
 }
 
-/// What follows from one input: first commit, then send and notify.
+/// The effects of one input. The caller commits first, then sends and notifies.
 #[derive(Debug, Default)]
 #[must_use = "a change that is not committed is lost, one that is not sent arrives late"]
 pub struct Outputs {
-    /// To be on disk before the rest. Hand it back with [`Replica::committed`].
+    /// Must be stored before the other outputs are acted on. Report success with
+    /// [`Replica::committed`].
     pub commit: Commit,
-    /// To be pushed to other nodes.
+    /// Changes to push to peers.
     pub send: Vec<SignedChange>,
-    /// The changes that are new here, for watchers and for the views that are read out of
-    /// documents. A change whose commit is not complete here is told together with the last change
-    /// that was missing.
+    /// New changes, for watchers and for views derived from documents. A change whose commit has
+    /// not fully arrived is held back and notified together with the last missing change.
     pub notify: Vec<SignedChange>,
-    /// Trials that ended, for watchers.
+    /// Trials (confirmed commits) that ended, for watchers.
     pub ended: Vec<SignedChange>,
-    /// Whether a change was not taken: it leaves out a value that no change known here has superseded,
-    /// or its writer has written far too much ([`Replica::is_flooded_by`]). An honest node sends the
-    /// change that superseded the value first.
+    /// Whether a change was rejected, either because it omits a value that no known change has
+    /// superseded, or because its writer is far over quota ([`Replica::is_flooded_by`]). An honest
+    /// node sends the superseding change first.
     pub untaken: bool,
-    /// What this node is to write, each as a commit of its own, because a member signed two changes as one.
+    /// Evidence that a member equivocated (signed two changes with the same dot). This node must
+    /// write each entry as a separate commit.
     pub testimony: Vec<(Path, Edit)>,
 }
 
 impl Outputs {
-    /// Puts what follows from a later input behind this.
+    /// Appends the outputs of a later input.
     pub fn extend(&mut self, later: Self) {
         self.commit.ops.extend(later.commit.ops);
         self.commit.rises.extend(later.commit.rises);
@@ -181,75 +190,75 @@ impl Outputs {
     }
 }
 
-/// Changes by writer and number.
+/// Changes indexed by writer and sequence number.
 type Log = BTreeMap<Writer, BTreeMap<u64, SignedChange>>;
 
-/// One node's copy of all that was decided in one Data Center.
+/// One node's copy of the cluster's replicated documents.
 #[derive(Debug)]
 pub struct Replica {
     datacenter: DataCenterId,
     key: Keypair,
-    /// What opens secrets.
+    /// Keys for decrypting secrets.
     keyring: Keyring,
     limits: Limits,
     clock: HybridClock,
-    /// Node and incarnation under which this process writes; none before its first write.
+    /// The node and incarnation that this process writes as; `None` before its first write.
     writer: Option<Writer>,
-    /// The changes that this process wrote and did not sign yet.
+    /// Local changes that are not signed yet.
     unsigned: Vec<SignedChange>,
-    /// The kept changes of the writers that are not closed, by writer and number.
+    /// Stored changes of writers that are not closed.
     log: Log,
-    /// The kept changes of the writers that are closed on disk: every member holds them.
+    /// Stored changes of writers that the durable GC watermark has closed. Every member has them.
     settled: BTreeMap<Dot, SignedChange>,
-    /// Boxed, for a `BTreeMap` is often only half full.
+    /// Boxed because `BTreeMap` nodes are often only half full.
     documents: BTreeMap<Path, Box<Document>>,
     conflicted: BTreeSet<Path>,
-    /// The settings that were removed, and whose history is kept.
+    /// Removed settings whose history is still stored.
     gone: BTreeSet<Path>,
-    /// The bytes of all changes in the log.
+    /// Total size of the changes in the log.
     bytes: usize,
-    /// The bytes of the changes of each node.
+    /// Size of each node's changes, in bytes.
     by_node: BTreeMap<NodeId, usize>,
-    /// The sum of [`Document::mark`] over all documents.
+    /// Content fingerprint: the sum of [`Document::mark`] over all documents.
     contents: u64,
-    /// Of writers whose latest change is forgotten, what is left of it.
+    /// Signed heads of the writers whose latest change was evicted.
     tallies: BTreeMap<Writer, Arc<Tally>>,
-    /// The documents in which a change names others that have not come.
+    /// Documents in which a change references changes that have not arrived yet.
     doubted: BTreeSet<Path>,
-    /// Nodes that gave one number to two changes, each with such a number.
+    /// Nodes that equivocated, each with a sequence number that it used twice.
     twice: BTreeMap<NodeId, u64>,
-    /// What the settings take.
+    /// Storage used by settings.
     settings: Pool,
-    /// What the Data Center's own records take.
+    /// Storage used by system records.
     records: Pool,
-    /// What all members have agreed on.
+    /// The GC watermark that all members have agreed on.
     floor: Arc<Floor>,
-    /// The part of the floor that is on disk.
+    /// The GC watermark as stored on disk.
     stored_floor: Arc<Floor>,
-    /// How many cuts this process has agreed to or added.
+    /// Number of GC rounds that this process has acknowledged or applied.
     agreements: u64,
-    /// All that was merged, of the writers that are not closed. Invariant: every change at or below
-    /// it is in the log, or superseded.
+    /// Version vector of everything merged, excluding closed writers. Invariant: every change that
+    /// it covers is in the log or superseded.
     vector: Vector,
     /// The part of the vector that is on disk. Invariant: `vector` dominates it.
     durable: Vector,
-    /// The part of the vector that the disk states as numbers; the rest follows from the changes on
-    /// disk.
+    /// The part of the vector that is stored explicitly. The rest is derived from the stored
+    /// changes.
     stored_seen: Vector,
-    /// The changes that are merged and not yet on disk.
+    /// Changes that are merged but not yet on disk.
     undurable: BTreeSet<Dot>,
-    /// The changes in `undurable` that are of the Data Center's own records.
+    /// The subset of `undurable` that belongs to system records.
     undurable_records: BTreeSet<Dot>,
-    /// The changes that are merged and not yet told, because their commits are not complete here.
+    /// Merged changes whose notification is held back until the rest of their commit arrives.
     held: Held,
-    /// The changes in `held` that are of the Data Center's own records.
+    /// The subset of `held` that belongs to system records.
     held_records: BTreeSet<Dot>,
-    /// The trials that are not over.
+    /// Deadlines of the pending trials.
     trials: Ends,
 }
 
 impl Replica {
-    /// The empty copy that a founder or a joiner starts from.
+    /// Creates an empty replica, for a node that creates or joins a cluster.
     pub fn new(datacenter: DataCenterId, key: Keypair, limits: Limits) -> Self {
         Self {
             datacenter,
@@ -286,8 +295,8 @@ impl Replica {
         }
     }
 
-    /// The copy that a disk holds: its changes in any order, how far it says that each writer was
-    /// seen, and what the members had agreed on. Changes of another Data Center are left out.
+    /// Restores a replica from disk: its changes in any order, the stored version vector and the GC
+    /// watermark. Changes from another cluster are ignored.
     pub fn load(
         datacenter: DataCenterId,
         key: Keypair,
@@ -303,7 +312,8 @@ impl Replica {
         for change in changes.into_iter().filter(|c| c.datacenter == datacenter) {
             replica.clock.observe(change.at, now);
             replica.trials.note(&change, now);
-            // In whatever order they come, each is held against all that the others name.
+            // Order does not matter: each change is checked against the references of all the
+            // others.
             replica.keep(change, |document, change, _| document.take_in(change, &|_| 0).0);
         }
         let stated = seen.iter().map(|(w, seq)| (*w, *seq)).collect::<Vec<_>>();
@@ -330,7 +340,7 @@ impl Replica {
         replica
     }
 
-    /// The replica with what its disk keeps of latest changes that were forgotten.
+    /// Adds the stored signed heads of writers whose latest change was evicted.
     #[must_use]
     pub fn with_tallies(mut self, tallies: impl IntoIterator<Item = Tally>) -> Self {
         for tally in tallies {
@@ -347,12 +357,12 @@ impl Replica {
         }
     }
 
-    /// Holds back every change whose commit is not complete here, to tell it once the rest comes:
-    /// nobody knows which changes were told before the restart.
+    /// Holds back every change whose commit is incomplete, to notify it when the rest arrives.
+    /// After a restart it is unknown which changes were already notified.
     fn hold_again(&mut self, now: Now) {
         for (writer, log) in &self.log {
-            // If the vector covers a change but not all of its commit, the change is among the last
-            // of its writer.
+            // If the vector covers a change but not its whole commit, the change must be among its
+            // writer's most recent.
             let seen = self.vector.seen(writer);
             let from = seen.saturating_sub(COMMIT_CHANGES_MAX as u64);
             for (seq, change) in log.range(from..) {
@@ -367,18 +377,17 @@ impl Replica {
         }
     }
 
-    /// Merges a change from another node. A change that is known, or is of another Data Center,
-    /// changes nothing. With `relay`, a change that is seen here for the first time is to be pushed
-    /// on.
+    /// Merges a change from a peer. A known change, or one from another cluster, has no effect. If
+    /// `relay` is set, a new change is also queued for forwarding.
     ///
-    /// A change that leaves out a value which nothing else superseded here is not taken: then
-    /// [`Outputs::untaken`] is set, and the sender's vector must not be absorbed.
+    /// A change is rejected if it omits a value that nothing here has superseded.
+    /// [`Outputs::untaken`] is then set, and the sender's version vector must not be absorbed.
     pub fn merge(&mut self, change: SignedChange, relay: bool, now: Now) -> Outputs {
         self.merge_change(change, relay, false, now)
     }
 
-    /// As [`merge`](Self::merge), for a change that proves something, such as the admission of a
-    /// member: it is told at once, for the rest of its commit may never come.
+    /// Like [`merge`](Self::merge), for a change that serves as proof, such as a member's
+    /// admission. It is notified immediately, because the rest of its commit may never arrive.
     pub fn merge_proof(&mut self, change: SignedChange, relay: bool, now: Now) -> Outputs {
         self.merge_change(change, relay, true, now)
     }
@@ -420,25 +429,24 @@ impl Replica {
         outputs
     }
 
-    /// Whether a change leaves out values that nothing known here has superseded.
+    /// Returns whether a change omits values that no known change has superseded.
     fn misses_values_of(&self, change: &SignedChange) -> bool {
         let has_superseded = |d: &Document| d.has_superseded_what_is_left_out_of(change);
-        // The Data Center's own records are evidence: they come whole.
+        // System records serve as evidence, so they must never be abridged.
         change.left_out().next().is_some()
             && (change.path.is_reserved()
                 || !self.document(&change.path).is_some_and(has_superseded))
     }
 
-    /// Others know a change of this process that it does not know itself: its host was set back with its
-    /// memory. From here on it writes under another incarnation.
+    /// Switches to a new incarnation if `change` carries our writer ID but is unknown to us. That
+    /// happens when the host was rolled back to a snapshot that includes memory.
     fn give_up_writer(&mut self, change: &SignedChange) {
         if self.writer == Some(change.dot.writer) {
             self.writer = None;
         }
     }
 
-    /// Whether a writer is known to have written that many changes: only the writer's own signatures
-    /// count for that.
+    /// Returns whether the writer's own signatures prove that it has written up to `dot`.
     fn has_written(&self, dot: &Dot) -> bool {
         let last = || self.log.get(&dot.writer)?.last_key_value();
         is_seen(&self.vector, &self.floor, dot)
@@ -446,16 +454,16 @@ impl Replica {
             || self.tallies.get(&dot.writer).is_some_and(|tally| tally.dot.seq >= dot.seq)
     }
 
-    /// Whether a change that counts as seen is in truth needed here: a session was ended although it
-    /// had not brought the change.
+    /// Returns whether a change is still needed although the vector covers it. That happens if a
+    /// sync session ended without delivering the change.
     fn lacks(&self, change: &SignedChange) -> bool {
         let document = self.documents.get(&change.path);
         !self.floor.covers(&change.dot) && document.is_none_or(|document| document.lacks(change))
     }
 
-    /// Takes over, at the end of an anti-entropy session, how far the peer has seen each writer:
-    /// what it did not send up to there is superseded. Nothing is believed of a writer that the writer's
-    /// own signatures do not show.
+    /// Adopts the peer's version vector at the end of an anti-entropy session: any change that it
+    /// covers and the peer did not send is superseded. An entry is accepted only if the writer's
+    /// own signatures prove it.
     pub fn absorb(&mut self, seen: &Seen) -> Outputs {
         let mut outputs = Outputs::default();
         let is_news = |tally: &&Tally| {
@@ -486,13 +494,13 @@ impl Replica {
             }
         }
         self.settle_doubts();
-        // Superseded changes above the vector could not be forgotten before.
+        // Superseded changes that the vector now covers have become evictable.
         self.yield_history(&mut outputs.commit);
         outputs
     }
 
-    /// Whether a peer says that it has seen changes of which no signature tells, after its word was
-    /// [absorbed](Self::absorb).
+    /// Returns whether a peer claims to have seen changes that no signature proves. Call it after
+    /// the peer's vector was [absorbed](Self::absorb).
     pub fn is_unproven(&self, seen: &Seen) -> bool {
         let is_unproven = |(writer, seq): (&Writer, &u64)| {
             !self.has_written(&Dot { writer: *writer, seq: *seq })
@@ -501,14 +509,14 @@ impl Replica {
         seen.tallies.len() <= TALLIES_AT_ONCE && seen.vector.iter().any(is_unproven)
     }
 
-    /// Releases the changes of a writer whose commits are complete here by now, to tell them.
+    /// Releases a writer's held changes whose commits are now complete, for notification.
     fn completed(&mut self, writer: Writer) -> Vec<SignedChange> {
         let dots = self.held.complete(writer, self.vector.seen(&writer));
         self.told(&dots)
     }
 
-    /// The changes of these dots, which are held no more, to tell them. A change that was forgotten
-    /// meanwhile is left out, for other changes have superseded it.
+    /// Returns the changes to notify for dots that were just released. Skips changes that were
+    /// superseded and evicted in the meantime.
     fn told(&mut self, dots: &[Dot]) -> Vec<SignedChange> {
         for dot in dots {
             self.held_records.remove(dot);
@@ -516,19 +524,20 @@ impl Replica {
         dots.iter().filter_map(|dot| self.change(dot).cloned()).collect()
     }
 
-    /// Tells the changes that have waited for others of their commits for [`HOLD_MAX`].
+    /// Notifies the changes that have waited [`HOLD_MAX`] for the rest of their commit.
     pub fn tell_overdue(&mut self, now: Now) -> Outputs {
         let overdue = self.held.overdue(now.mono);
         Outputs { notify: self.told(&overdue), ..Outputs::default() }
     }
 
-    /// When [`tell_overdue`](Self::tell_overdue) has something to tell (monotonic); none where
-    /// nothing waits.
+    /// Returns the monotonic time at which to call [`tell_overdue`](Self::tell_overdue), or `None`
+    /// if no change is held back.
     pub fn overdue_at(&self) -> Option<Duration> {
         self.held.due()
     }
 
-    /// Notes that a commit is on disk. Commits are handed back in the order in which they came.
+    /// Records that a commit is durable. Commits must be reported in the order in which they were
+    /// produced.
     pub fn committed(&mut self, commit: &Commit) {
         for op in &commit.ops {
             match op {
@@ -559,8 +568,8 @@ impl Replica {
         }));
     }
 
-    /// Takes the changes of closed writers out of the log: every member holds them, so they are told
-    /// to nobody any more.
+    /// Moves the changes of closed writers out of the log. Every member has them, so they are never
+    /// sent again.
     fn settle_log(&mut self) {
         let floor = self.stored_floor.clone();
         if floor.mark().cuts == 0 {
@@ -577,8 +586,9 @@ impl Replica {
         }
     }
 
-    /// The changes that a peer with that vector lacks that stands on the same floor, and the vector
-    /// that holds once it has them: one side of an anti-entropy session. Both are of what is on disk.
+    /// Computes one side of an anti-entropy session: the changes missing from a peer with the
+    /// vector `since` and the same GC watermark, and the vector that the peer may adopt once it has
+    /// them. Both cover durable state only.
     pub fn delta(&self, since: &Vector) -> (Vec<SignedChange>, Seen) {
         let mut changes = Vec::new();
         for (writer, log) in &self.log {
@@ -588,9 +598,8 @@ impl Replica {
         if !self.undurable.is_empty() {
             changes.retain(|change| !self.undurable.contains(&change.dot));
         }
-        // A peer takes an abridged change only once it knows the changes that superseded the values
-        // which are left out. Those are later, so abridged changes go last, and the latest of them
-        // first.
+        // A peer accepts an abridged change only once it has the changes that superseded the
+        // omitted values. Those are newer, so abridged changes go last, newest first.
         changes.sort_by_cached_key(|change| {
             let is_abridged = change.left_out().next().is_some();
             is_abridged.then_some(std::cmp::Reverse(change.stamp()))
@@ -601,14 +610,14 @@ impl Replica {
         (changes, Seen { vector: self.durable.clone(), tallies })
     }
 
-    /// All changes that are kept here and on disk.
+    /// Returns all durably stored changes.
     pub fn changes(&self) -> impl Iterator<Item = &SignedChange> {
         let kept = self.log.values().flat_map(BTreeMap::values).chain(self.settled.values());
         kept.filter(|change| !self.undurable.contains(&change.dot))
     }
 
-    /// Takes a new change into log and document. With `alone`, it is told at once, also where its
-    /// commit is not complete here.
+    /// Applies a new change to the log and its document. If `notify_now` is set, the change is
+    /// notified even if its commit is incomplete.
     fn accept(&mut self, change: SignedChange, alone: bool, now: Now) -> Outputs {
         self.clock.observe(change.at, now);
         let (dot, path) = (change.dot, change.path.clone());
@@ -631,7 +640,7 @@ impl Replica {
         self.trials.note(&change, now);
         self.keep(change, |document, change, known| document.merge(change, known));
         if self.trials.is_due(now) {
-            // A trial can come when it is over.
+            // A trial may already have expired when it arrives.
             let ended = self.end_trials(now).ended.into_iter();
             outputs.ended.extend(ended.filter(|change| change.dot != dot));
         }
@@ -648,7 +657,7 @@ impl Replica {
         outputs
     }
 
-    /// Takes a change into its document, by `merge`, and into the log.
+    /// Applies a change to its document with `merge`, and inserts it into the log.
     fn keep(
         &mut self,
         change: SignedChange,
@@ -675,8 +684,8 @@ impl Replica {
         }
     }
 
-    /// Changes named others that had not come: where all of a writer's changes up to there have come by
-    /// now, what was named is as good as any other.
+    /// Resolves pending references for which all of the writer's changes up to the referenced one
+    /// have now arrived.
     fn settle_doubts(&mut self) {
         let (vector, floor, documents) = (&self.vector, &self.floor, &mut self.documents);
         self.doubted.retain(|path| {
@@ -688,7 +697,7 @@ impl Replica {
         });
     }
 
-    /// As [`settle_doubts`](Self::settle_doubts), for one document.
+    /// Like [`settle_doubts`](Self::settle_doubts), for one document.
     fn settle_doubts_of(&mut self, path: &Path) {
         let (vector, floor) = (&self.vector, &self.floor);
         let document = self.documents.get_mut(path);
@@ -701,7 +710,7 @@ impl Replica {
         }
     }
 
-    /// Notes whether a document has conflicts, and whether any of it shows.
+    /// Updates the sets of conflicted and removed documents for `path`.
     fn look_at(&mut self, path: &Path) {
         let document = self.documents.get(path);
         let is_gone = !path.is_reserved() && document.is_some_and(|document| !document.exists());
@@ -715,8 +724,8 @@ impl Replica {
         }
     }
 
-    /// Raises a writer's entry in the vector to `seq`, and further over each next change that is
-    /// already here. Answers whether the entry rose.
+    /// Advances a writer's vector entry to `seq`, then past any consecutive changes already in the
+    /// log. Returns whether the entry changed.
     fn rise(&mut self, writer: Writer, seq: u64) -> bool {
         let mut seen = self.vector.seen(&writer).max(seq);
         if let Some(log) = self.log.get(&writer) {
@@ -731,11 +740,11 @@ impl Replica {
         let Some(document) = self.documents.get_mut(path) else { return };
         let before_ms = now.wall_ms.saturating_sub(self.limits.history_age.as_millis() as u64);
         let (history_changes, history_bytes) = match path.as_str().starts_with(Path::CERT_RECORDS) {
-            // Each renewal writes many steps and a chain, which nobody reads again.
+            // Each renewal writes many steps and a certificate chain that are never read again.
             true => (2, 0),
             false => (self.limits.history_changes, self.limits.history_bytes),
         };
-        // A change above the vector must stay: it would be taken for a new one if it came again.
+        // A change beyond the vector must stay, or it would look new if it arrived again.
         let forgettable = |dot: &Dot| is_seen(&self.vector, &self.floor, dot);
         let before = document.sizes();
         let forgotten = document.prune(history_changes, before_ms, history_bytes, forgettable);
@@ -743,8 +752,8 @@ impl Replica {
         self.forget_all(path.is_reserved(), before, after, &forgotten, commit);
     }
 
-    /// Takes a change out of the log once the disk has forgotten it. Until then other nodes get the
-    /// old change, for they cannot get the new one yet.
+    /// Removes a change from the log once its deletion is durable. Until then peers still get the
+    /// old change, because its replacement cannot be sent yet.
     fn forget(&mut self, dot: &Dot) {
         let logged = self.log.get_mut(&dot.writer).and_then(|log| log.remove(&dot.seq));
         if let Some(change) = logged.or_else(|| self.settled.remove(dot)) {
@@ -756,8 +765,8 @@ impl Replica {
         }
     }
 
-    /// As for [`forget`](Self::forget): other nodes get the whole change until what superseded a
-    /// part of it is on disk.
+    /// Replaces a logged change with its abridged copy. As with [`forget`](Self::forget), peers get
+    /// the full change until the superseding change is durable.
     fn replace(&mut self, copy: &SignedChange) {
         let Dot { writer, seq } = &copy.dot;
         let logged = self.log.get_mut(writer).and_then(|log| log.get_mut(seq));
@@ -770,11 +779,12 @@ impl Replica {
         }
     }
 
-    /// Counts the bytes of a change that came and went.
+    /// Updates the byte counters for a change that was added, removed or abridged.
     fn weigh(&mut self, change: &SignedChange, more: usize, less: usize) {
         self.bytes = self.bytes + more - less;
         if change.is_testimony() {
-            // Another node made its writer say this, and could make it look like a flood.
+            // Another node can provoke equivocation evidence, and could use it to make the writer
+            // look like a flooder.
             return;
         }
         let node = change.dot.writer.node;
@@ -785,59 +795,61 @@ impl Replica {
         }
     }
 
-    /// Whether a change was merged, or is known to be superseded.
+    /// Returns whether a change was merged or is known to be superseded.
     pub fn knows(&self, dot: &Dot) -> bool {
         is_seen(&self.vector, &self.floor, dot)
             || self.log.get(&dot.writer).is_some_and(|log| log.contains_key(&dot.seq))
     }
 
-    /// Whether the change that these bytes say they are is kept here and on disk. Another change of
-    /// that writer under the same number is not, and has to be looked at.
+    /// Returns whether the change with this unverified header is durably stored. Returns `false`
+    /// for a different change with the same dot, which must be verified.
     pub fn has_stored(&self, glance: &Glance) -> bool {
         let dot = &glance.dot;
         let kept = self.change(dot).filter(|_| glance.datacenter == self.datacenter);
         kept.is_some_and(|kept| glance.is_of(kept)) && !self.undurable.contains(dot)
     }
 
-    /// Whether a change is kept here and on disk.
+    /// Returns whether the change with this dot is durably stored.
     pub fn keeps(&self, dot: &Dot) -> bool {
         self.change(dot).is_some() && !self.undurable.contains(dot)
     }
 
-    /// The Data Center that this is a copy of.
+    /// Returns the ID of the cluster.
     pub fn datacenter(&self) -> DataCenterId {
         self.datacenter
     }
 
-    /// The node whose copy this is.
+    /// Returns the ID of the local node.
     pub fn node_id(&self) -> NodeId {
         self.key.node_id()
     }
 
-    /// What opens the secrets of this node.
+    /// Returns this node's keys for decrypting secrets.
     pub fn keyring(&self) -> &Keyring {
         &self.keyring
     }
 
-    /// All that was merged, of the writers that are not closed.
+    /// Returns the version vector of everything merged, excluding closed writers.
     pub fn vector(&self) -> &Vector {
         &self.vector
     }
 
-    /// All that was merged and is on disk: what other nodes may be told.
+    /// Returns the version vector of everything on disk. Only this vector may be sent to peers.
     pub fn durable_vector(&self) -> &Vector {
         &self.durable
     }
 
-    /// Sixteen hex digits that are the same where the same is on disk: what two nodes compare. The
-    /// vector alone would not do: a change that came without one before it lies above the vector,
-    /// and stays there if the one before it is lost with its writer. Nor does it tell whether a member
-    /// left out changes that it should have sent, or whether a writer gave one number to two changes.
+    /// Returns a digest of the durable state as 16 hex digits, for comparison between nodes.
+    ///
+    /// The version vector alone is not enough. A change that arrives after a gap lies beyond the
+    /// vector, and stays there if the missing change is lost with its writer. The vector also
+    /// reveals neither withheld changes nor equivocation.
     pub fn digest(&self) -> String {
         let mut above = Vec::new();
         for (writer, log) in &self.log {
             let seen = self.durable.seen(writer);
-            // Nearly always nothing is above, and the end of the log tells that without a search.
+            // Usually nothing lies beyond the vector, which the end of the log shows without a
+            // search.
             let latest = log.keys().rev().take_while(|seq| **seq > seen);
             let dots = latest.map(|seq| Dot { writer: *writer, seq: *seq });
             above.extend(dots.filter(|dot| !self.undurable.contains(dot)));
@@ -846,16 +858,17 @@ impl Replica {
         digest(&(self.stored_floor.mark(), &self.durable, above, self.contents))
     }
 
-    /// The Data Center's own records to which a change was merged and not yet told: the change is
-    /// not on disk, or its commit is not complete here.
+    /// Returns the system records with a merged change that is not notified yet, because the change
+    /// is not durable or its commit is incomplete.
     pub fn untold_records(&self) -> impl Iterator<Item = &Path> + Clone {
         let paths = self.undurable_records.iter().chain(&self.held_records);
         paths.filter_map(|dot| Some(&self.change(dot)?.path))
     }
 
-    /// Goes on from `before`, an earlier copy of this replica whose last commit failed: the changes
-    /// that it had told are not told again. It had given out the changes in `unsaid`, but they were
-    /// not told yet. Answers with the changes that were not told and can be told now.
+    /// Carries the notification state over from `before`, the previous instance of this replica,
+    /// whose last commit failed, so that no change is notified twice. `unnotified` lists the
+    /// changes that `before` had output but that were never delivered. Returns the changes that can
+    /// be notified now.
     fn take_over(&mut self, before: &Self, unsaid: &BTreeSet<Dot>) -> Vec<SignedChange> {
         self.agreements = before.agreements + 1;
         let mut untold = Vec::new();
@@ -875,32 +888,33 @@ impl Replica {
         untold
     }
 
-    /// The bytes of all changes in the log. A forgotten change counts until the disk has forgotten
-    /// it, too.
+    /// Returns the total size of the changes in the log. An evicted change counts until its
+    /// deletion is durable.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The document at a path, if any change to it is kept. It may show no field.
+    /// Returns the document at `path` if any change to it is stored. It may have no live fields.
     pub fn document(&self, path: &Path) -> Option<&Document> {
         self.documents.get(path).map(Box::as_ref)
     }
 
-    /// The documents whose path begins with a prefix ([`Path::begins_with`]) and that show any
-    /// field, in the order of their paths; the Data Center's own records only where the prefix names
-    /// them.
+    /// Returns the documents that have live fields and whose path starts with `prefix`
+    /// ([`Path::begins_with`]), in path order. System records are included only if the prefix
+    /// selects them.
     pub fn documents(&self, prefix: &str) -> impl Iterator<Item = (&Path, &Document)> {
         self.kept_documents(prefix).filter(|(_, document)| document.exists())
     }
 
-    /// How many settings there are: as many as [`documents`](Self::documents) has of them, without a look
-    /// at each.
+    /// Returns the number of settings that [`documents`](Self::documents) would yield, without
+    /// visiting each.
     pub fn count(&self) -> usize {
         let reserved = self.kept_documents("@").count();
         self.documents.len() - reserved - self.gone.len()
     }
 
-    /// As [`documents`](Self::documents), also those that were removed and whose history is kept.
+    /// Like [`documents`](Self::documents), but includes removed documents whose history is still
+    /// stored.
     pub fn kept_documents(&self, prefix: &str) -> impl Iterator<Item = (&Path, &Document)> {
         let reserved = prefix.starts_with('@');
         let from = composed(prefix).into_owned();
@@ -915,40 +929,42 @@ impl Replica {
             .filter(move |(path, _)| path.is_reserved() == reserved)
     }
 
-    /// The settings that have a conflict, with their conflicts.
+    /// Returns the settings that have conflicts, each with its conflicts.
     pub fn conflicts(&self) -> impl Iterator<Item = (&Path, Vec<Conflict>)> {
         let settings = self.conflicted.iter().filter(|path| !path.is_reserved());
         settings.filter_map(|path| Some((path, self.documents.get(path)?.conflicts())))
     }
 
-    /// The change of that key, if it is kept.
+    /// Returns the change with this dot, if it is stored.
     pub fn change(&self, dot: &Dot) -> Option<&SignedChange> {
         let logged = self.log.get(&dot.writer).and_then(|log| log.get(&dot.seq));
         logged.or_else(|| self.settled.get(dot))
     }
 }
 
-/// Up to which number all of a writer's changes have come, or are known to be superseded.
+/// Returns the sequence number up to which all of a writer's changes have arrived or are known to
+/// be superseded.
 fn known(vector: &Vector, floor: &Floor, writer: &Writer) -> u64 {
     if floor.has_closed(writer) { u64::MAX } else { vector.seen(writer) }
 }
 
-/// How many signatures are checked at most to learn how much others have written. The next session goes
-/// on from there.
+/// Maximum number of signed heads verified per sync session. The next session continues with the
+/// rest.
 const TALLIES_AT_ONCE: usize = 512;
 
-/// Whether all of a writer's changes up to this one were seen.
+/// Returns whether all of the writer's changes up to `dot` were seen.
 fn is_seen(vector: &Vector, floor: &Floor, dot: &Dot) -> bool {
     vector.covers(dot) || floor.has_closed(&dot.writer)
 }
 
-/// The commit that must be complete before a change is told. None where the change was written
-/// alone, or ends something, such as the removal of a member: that counts at once.
+/// Returns the commit that must be complete before `change` is notified. Returns `None` for a
+/// standalone change, and for one that terminates a record (such as a member's removal), which
+/// takes effect immediately.
 fn waits_for(change: &Change) -> Option<CommitRange> {
     change.commit.filter(|_| !ends_something(change))
 }
 
-/// Whether a change ends a membership, an invitation, or another record of the Data Center.
+/// Returns whether a change terminates a membership, an invitation or another system record.
 fn ends_something(change: &Change) -> bool {
     change.path.is_reserved() && ENDING_FIELDS.iter().any(|field| change.set.contains_key(*field))
 }

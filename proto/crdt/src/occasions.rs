@@ -1,59 +1,60 @@
-//! When a node begins a session of anti-entropy: after it meets a member ([`Meetings`]), and after a
-//! member tells another digest ([`Differences`]).
+//! Anti-entropy scheduling. A node starts a sync session when it connects to a member
+//! ([`Meetings`]), and when a member reports a different digest ([`Differences`]).
 //!
-//! A session costs as much as the two vectors are long. So none begins where a push is probably about
-//! to do the same.
+//! The cost of a session grows with the two version vectors, so none is started if a push will
+//! probably make it unnecessary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peerage_types::id::NodeId;
 
-/// With how many of the peers that it meets first a node among many members runs a session. One of them
-/// may have been away as long as this node.
+/// Number of peers that a node in a large cluster syncs with after it starts. It is more than one
+/// because a peer may have been offline just as long.
 const FIRST_PEERS: usize = 2;
 
-/// How long a difference between two digests is left alone, since a push may be about to end it.
+/// Grace period for a digest mismatch, since a push in flight may resolve it.
 const PUSH_TIME: Duration = Duration::from_secs(1);
 
-/// How long a node may agree with nobody, while what it holds goes on changing, before it runs a
-/// session all the same. The time begins anew with each such session.
+/// How long a constantly changing node may match no peer's digest before it syncs anyway. Each such
+/// sync restarts the timer.
 const DISAGREEMENT_MAX: Duration = Duration::from_secs(10);
 
-/// How many members with another digest are kept in mind.
+/// Maximum number of members with a mismatching digest that are tracked.
 const DIFFERING_MAX: usize = 16;
 
-/// A member with which a node is connected now.
+/// A new connection to a member.
 #[derive(Debug, Clone, Copy)]
 pub struct Meeting {
     /// The member.
     pub peer: NodeId,
-    /// Whether it was down or stopped until now.
+    /// Whether the member was down or stopped until now.
     pub was_away: bool,
-    /// Whether there are more members than the node keeps connections with.
+    /// Whether the cluster is large enough that this node connects to only some members.
     pub is_among_many: bool,
 }
 
-/// Knows whether a node and a member may have missed each other's pushes.
+/// Decides whether a new connection needs a sync because pushes may have been missed.
 #[derive(Debug)]
 pub struct Meetings {
     me: NodeId,
-    /// How many peers the node has met since its start.
+    /// Number of peer connections since the node started.
     met: usize,
     /// The members whose last connection broke. Bounded by [`retain`](Self::retain).
     broken: BTreeSet<NodeId>,
 }
 
 impl Meetings {
-    /// The meetings of a node that has just started.
+    /// Creates the trigger for a node that has just started.
     pub fn new(me: NodeId) -> Self {
         Self { me, met: 0, broken: BTreeSet::new() }
     }
 
-    /// Takes note of a meeting, and answers whether this node begins a session. Of two nodes the one
-    /// with the lower id does. Among many members, a new connection mostly means that the overlay has
-    /// moved, and that nothing was missed: there a session follows only a start, an absence, or a
-    /// connection that broke.
+    /// Records a new connection, and returns whether this node should start a sync.
+    ///
+    /// Normally the node with the lower ID does. In a large cluster, a new connection usually just
+    /// means that the overlay changed, so a sync follows only a start, an absence or a broken
+    /// connection.
     pub fn meet(&mut self, Meeting { peer, was_away, is_among_many }: Meeting) -> bool {
         let (is_lower, was_broken) = (self.me < peer, self.broken.remove(&peer));
         self.met += 1;
@@ -63,52 +64,54 @@ impl Meetings {
         }
     }
 
-    /// The connection with a member broke. What was pushed on it may be lost.
+    /// Records that the connection to a member broke, so pushes may have been lost.
     pub fn broke(&mut self, peer: NodeId) {
         self.broken.insert(peer);
     }
 
-    /// Forgets the nodes that are no members any more.
+    /// Forgets nodes that are no longer members.
     pub fn retain(&mut self, is_member: impl Fn(&NodeId) -> bool) {
         self.broken.retain(is_member);
     }
 }
 
-/// With whom a session is due.
+/// The peer to sync with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Partner {
-    /// This member holds something else, and no push came.
+    /// This member's digest differs, and no push has resolved that.
     Differing(NodeId),
-    /// A member that is drawn at random, or else this one. Without the draw, one member could take
-    /// every turn, and bring nothing.
+    /// A random member, or this one as a fallback. Without the random choice, one member could
+    /// claim every sync and deliver nothing.
     DrawnOr(NodeId),
 }
 
-/// The members that told another digest than this node's. All times count from when this was made.
+/// Tracks the members whose digest differs from this node's. All times are relative to the creation
+/// of this value.
 #[derive(Debug, Default)]
 pub struct Differences {
     differing: BTreeMap<NodeId, Difference>,
-    /// When this node last agreed with a member, or ran a session because it agreed with none.
+    /// When this node last matched a member's digest, or synced because it matched none.
     agreed: Duration,
 }
 
 #[derive(Debug)]
 struct Difference {
     theirs: Vec<u8>,
-    /// This node's digest when it heard theirs.
+    /// This node's digest when it received the peer's.
     ours: Vec<u8>,
-    /// When the difference is looked at again.
+    /// When to check the mismatch again.
     due: Duration,
 }
 
 impl Differences {
-    /// Some member is known to hold what this node holds; `peer` is that member, where it has just said so.
+    /// Records that some member has the same state as this node. `peer` is that member, if it has
+    /// just reported so.
     pub fn agreed(&mut self, now: Duration, peer: Option<NodeId>) {
         self.agreed = now;
         self.differing.retain(|node, _| Some(*node) != peer);
     }
 
-    /// A member told another digest than `ours`.
+    /// Records that a member reported a digest other than `ours`.
     pub fn differs(&mut self, now: Duration, peer: NodeId, theirs: &[u8], ours: &[u8]) {
         if self.differing.len() < DIFFERING_MAX {
             let new =
@@ -117,13 +120,13 @@ impl Differences {
         }
     }
 
-    /// When [`due`](Self::due) has to be called next.
+    /// Returns when to call [`due`](Self::due) next.
     pub fn deadline(&self) -> Option<Duration> {
         self.differing.values().map(|difference| difference.due).min()
     }
 
-    /// The next session that is due, where this node's digest is `ours` now. `has_room` says whether
-    /// the node could begin one: a turn of [`Partner::DrawnOr`] is not used up in vain.
+    /// Returns the next peer to sync with, given the current local digest `ours`. `can_start` says
+    /// whether a session could start now, so that a [`Partner::DrawnOr`] turn is not wasted.
     pub fn due(&mut self, now: Duration, ours: &[u8], has_room: bool) -> Option<Partner> {
         loop {
             let peer = *self.differing.iter().find(|(_, difference)| difference.due <= now)?.0;
@@ -131,7 +134,8 @@ impl Differences {
             if difference.theirs == ours {
                 continue;
             }
-            // If this node's digest has changed meanwhile, a push is probably about to end the difference.
+            // If the local digest has changed since, pushes are arriving and will probably resolve
+            // the mismatch.
             if difference.ours == ours {
                 return Some(Partner::Differing(peer));
             }

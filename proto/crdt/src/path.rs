@@ -1,12 +1,12 @@
-//! The names of documents and of their fields.
+//! Document paths and field names.
 //!
-//! Names may be of any script. They are in Unicode's composed form (NFC, UAX #15), so that two
-//! texts that look the same are one name: an `é` typed as one character and one typed as `e` with
-//! an accent are the same. A name from a person or a program is composed when it comes in
-//! ([`Path::setting`], [`Field::named`]); a name from another node must be composed already, or it
-//! is refused. Invisible characters are refused, too: two names that look the same must not be two
-//! documents. This includes the joiners of some scripts (ZWJ and ZWNJ): a word without them still
-//! reads, and a name is no prose.
+//! Names may use any script. They are normalized to NFC (UAX #15), so a precomposed `é` and an `e`
+//! with a combining accent are the same name. User input is normalized on entry ([`Path::setting`],
+//! [`Field::named`]); a name from a peer must already be normalized, or it is rejected.
+//!
+//! Invisible characters are rejected too, so that names that look the same cannot refer to
+//! different documents. This includes the joiners ZWJ and ZWNJ: words remain readable without them,
+//! and a name is not prose.
 
 mod characters;
 
@@ -25,129 +25,130 @@ use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
 
 use super::recent::Recent;
 
-/// How long a path may be, in bytes.
+/// Maximum length of a path, in bytes.
 pub const PATH_BYTES_MAX: usize = 512;
 
-/// How long the name of a field may be, in bytes.
+/// Maximum length of a field name, in bytes.
 pub const FIELD_BYTES_MAX: usize = 128;
 
-/// The first character of the paths that peerage keeps for itself (members, invitations). No
-/// setting can be written there.
+/// The first character of the paths of system records, such as members and invitations. Settings
+/// cannot use it.
 const RESERVED: char = '@';
 
-/// Why a text names no document or no field.
+/// The reason that a string is not a valid path or field name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// Nothing was given.
+    /// The name is empty.
     #[error("{0} is empty")]
     Empty(&'static str),
-    /// Longer than its bound.
+    /// The name exceeds the length limit.
     #[error("{what} is {found} bytes long; {bound} is the most")]
     TooLong {
-        /// A path or a field name.
+        /// The kind of name: path or field name.
         what: &'static str,
-        /// Its bytes.
+        /// The actual length in bytes.
         found: usize,
-        /// The bound.
+        /// The maximum length in bytes.
         bound: usize,
     },
-    /// A character that names do not have.
+    /// The name contains a character that is not allowed.
     #[error(
         "{what} {text:?} holds {found:?}; letters, digits and . _ - : + = , ~ @ are allowed{}",
         if *.what == "the path" { ", with / between the parts" } else { "" }
     )]
     Character {
-        /// A path or a field name.
+        /// The kind of name: path or field name.
         what: &'static str,
-        /// The whole text.
+        /// The rejected name.
         text: String,
         /// The character.
         found: char,
     },
-    /// A character that shows nothing.
+    /// The name contains an invisible character.
     #[error(
         "{what} {text:?} holds the invisible character U+{:04X}: write it without that",
         u32::from(*.found)
     )]
     Invisible {
-        /// A path or a field name.
+        /// The kind of name: path or field name.
         what: &'static str,
-        /// The whole text.
+        /// The rejected name.
         text: String,
         /// The character.
         found: char,
     },
-    /// A mark, such as an accent, on nothing.
+    /// The name contains a combining mark, such as an accent, without a base character.
     #[error("{what} {text:?} has the mark U+{:04X} where there is no letter to bear it", u32::from(*.found))]
     Mark {
-        /// A path or a field name.
+        /// The kind of name: path or field name.
         what: &'static str,
-        /// The whole text.
+        /// The rejected name.
         text: String,
         /// The mark.
         found: char,
     },
-    /// A letter and an accent as two characters, where Unicode has one character for both. Only
-    /// another node can give such a name: a name from a person or a program is composed first.
+    /// The name is not in NFC. Only a peer can send such a name, because user input is normalized
+    /// first.
     #[error("{0} {1:?} is not in the composed form of Unicode (NFC)")]
     NotComposed(&'static str, String),
-    /// Two slashes in a row, one at an end, or a part `.` or `..`.
+    /// The path has an empty segment (a doubled, leading or trailing slash), or one that is only
+    /// dots.
     #[error("the path {0:?} has an empty part, or one that is only dots; write it as storage/nas1")]
     Part(String),
-    /// The space that peerage keeps for itself.
+    /// The path is reserved for system records.
     #[error("paths that open with @ are kept for the Data Center's own records")]
     Reserved,
 }
 
-/// The path of a document, as `storage/nas1`: one or more parts, with slashes between. Cloning
-/// shares the text.
+/// The path of a document, such as `storage/nas1`: one or more segments separated by slashes.
+/// Clones share the string.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Path(Arc<str>);
 
 impl Path {
-    /// What the paths of the records of certificates begin with.
+    /// The path prefix of certificate records.
     pub const CERT_RECORDS: &str = "@cert/";
 
-    /// The path of a setting: any path but the reserved ones. The text is composed first, and the
-    /// bound holds for the composed text.
+    /// Parses the path of a setting, which must not be reserved. The input is normalized to NFC
+    /// before its length is checked.
     ///
     /// # Errors
-    /// [`NameError`], with what to write instead.
+    /// [`NameError`], which says how to correct the path.
     pub fn setting(text: &str) -> Result<Self, NameError> {
         let path = composed(text).parse::<Self>()?;
         if path.is_reserved() { Err(NameError::Reserved) } else { Ok(path) }
     }
 
-    /// The record of a member.
+    /// Returns the path of a member's record.
     #[doc(hidden)]
     pub fn of_member(id: &NodeId) -> Self {
         format!("@member/{id}").parse().expect("an id in hex is a well-formed part of a path")
     }
 
-    /// Whether it is the record of a member.
+    /// Returns whether this is the path of a member's record.
     pub(super) fn is_of_member(&self) -> bool {
         self.as_str().starts_with("@member/")
     }
 
-    /// Whether this is one of the Data Center's own records.
+    /// Returns whether this is the path of a system record.
     pub fn is_reserved(&self) -> bool {
         self.0.starts_with(RESERVED)
     }
 
-    /// The path as text.
+    /// Returns the path as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether the path begins with this text, letter by letter: `g1` and `gateway/lan` begin with
-    /// `g`, and only paths below `storage` begin with `storage/`. Every path begins with the empty
-    /// text.
+    /// Returns whether the path starts with `prefix`, ignoring segment boundaries: `g` matches `g1`
+    /// and `gateway/lan`, while `storage/` matches only paths below `storage`. The empty prefix
+    /// matches every path.
     pub fn begins_with(&self, prefix: &str) -> bool {
         self.0.starts_with(&*composed(prefix))
     }
 
-    /// Whether this path is `other` or lies below it, part by part: `web/a` lies below `web`, and
-    /// `webmail` does not.
+    /// Returns whether this path equals `other` or is a descendant of it: `web/a` is below `web`,
+    /// but `webmail` is not.
     pub fn is_at_or_below(&self, other: &Self) -> bool {
         let rest = self.as_str().strip_prefix(other.as_str());
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -196,26 +197,26 @@ impl fmt::Display for Path {
     }
 }
 
-/// The name of a field of a document. Cloning shares the text.
+/// The name of a field in a document. Clones share the string.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Field(Arc<str>);
 
 thread_local! {
-    /// Many documents have fields of the same names.
+    /// Interning cache, because many documents use the same field names.
     static NAMES: RefCell<Recent<Field>> = const { RefCell::new(Recent::new()) };
 }
 
 impl Field {
-    /// The field that a person or a program names. The text is composed first, and the bound holds
-    /// for the composed text.
+    /// Parses a field name from user input. The input is normalized to NFC before its length is
+    /// checked.
     ///
     /// # Errors
-    /// [`NameError`], with what to write instead.
+    /// [`NameError`], which says how to correct the name.
     pub fn named(text: &str) -> Result<Self, NameError> {
         composed(text).parse()
     }
 
-    /// The name as text.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -263,7 +264,7 @@ impl fmt::Display for Field {
     }
 }
 
-/// Reads a path or a field, without a copy of its text in between.
+/// A serde visitor that parses a path or field name without an intermediate copy.
 struct Name<T>(PhantomData<T>);
 
 impl<T: FromStr<Err = NameError>> Visitor<'_> for Name<T> {
@@ -277,13 +278,14 @@ impl<T: FromStr<Err = NameError>> Visitor<'_> for Name<T> {
         text.parse().map_err(E::custom)
     }
 
-    // An older version takes a name as bytes, too, and all nodes must take the same changes.
+    // Older versions also accept names encoded as bytes, and all nodes must accept the same
+    // changes.
     fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<T, E> {
         self.visit_str(str::from_utf8(bytes).map_err(E::custom)?)
     }
 }
 
-/// A text in Unicode's composed form (NFC), as all names of documents and fields are.
+/// Normalizes a string to NFC, the form of all paths and field names.
 pub fn composed(text: &str) -> Cow<'_, str> {
     match is_composed(text) {
         true => Cow::Borrowed(text),
@@ -312,7 +314,7 @@ fn check(
     if text.len() > bound {
         return Err(NameError::TooLong { what, found: text.len(), bound });
     }
-    // Whether a mark may come next: after a letter, a digit or another mark.
+    // A combining mark may only follow a letter, a digit or another mark.
     let mut bears = false;
     for found in text.chars() {
         let wrong = |error: fn(&'static str, String, char) -> NameError| {
@@ -396,8 +398,8 @@ mod tests {
         assert_eq!(Field::named("q\u{323}\u{307}"), Field::named("q\u{307}\u{323}"));
     }
 
-    /// A node takes a name from another node as it is, or refuses it. If each node composed it in
-    /// its own way, two nodes would hold two documents.
+    /// A name from a peer is accepted unchanged or rejected. If nodes normalized it differently,
+    /// they would end up with different documents.
     #[test]
     fn a_name_from_elsewhere_that_is_not_composed_is_refused() {
         for apart in ["cafe\u{301}", "q\u{307}\u{323}", "\u{1100}\u{1161}"] {
@@ -464,8 +466,7 @@ mod tests {
         }
     }
 
-    /// Composing makes U+FB2C longer, for it becomes a letter with two marks: the bound counts
-    /// these.
+    /// NFC expands U+FB2C into a letter and two marks, which all count towards the limit.
     #[test]
     fn the_bound_holds_for_the_composed_name() {
         let apart = "e\u{301}".repeat(200);

@@ -1,4 +1,5 @@
-//! A full store: live changes count, history is forgotten, and what a node shows stays the same.
+//! Quota tests: only live changes count against the quota, and evicting history never changes a
+//! node's documents.
 
 use std::time::Duration;
 
@@ -8,10 +9,10 @@ use serde_json::json;
 use super::laws::{DC, actor, field, history, key, now, path, set, shown, steps_and_trials};
 use super::*;
 
-/// How large the values of these tests are.
+/// Size of a large test value, in bytes.
 const LARGE: usize = 9_000;
 
-/// A replica for a hundred and some large values, and little else.
+/// Returns a replica whose quota fits just over a hundred large values.
 fn small(n: u8) -> Replica {
     let limits = Limits { total_bytes: 1_000_000, reserve_bytes: 50_000, ..Limits::default() };
     Replica::new(DC, key(n), limits)
@@ -29,7 +30,7 @@ fn at(text: &str) -> Path {
     text.parse().unwrap()
 }
 
-/// Writes an edit and stores it.
+/// Writes an edit and commits it.
 fn write(node: &mut Replica, path: &Path, edit: Edit) -> Result<SignedChange, WriteError> {
     let wall_ms = 1000 + node.vector().iter().map(|(_, seq)| seq).sum::<u64>();
     let (written, outputs) = node.write(path, edit, actor(), 1, now(wall_ms))?;
@@ -38,14 +39,14 @@ fn write(node: &mut Replica, path: &Path, edit: Edit) -> Result<SignedChange, Wr
     Ok(written.change.expect("the write says something new"))
 }
 
-/// One change of a large field, and of a small one.
+/// Returns an edit that sets one large and one small field.
 fn two(n: usize, field_of_it: u8) -> Edit {
     let large = (field(0), json!(format!("{n:0>LARGE$}")));
     Edit { set: [large, (field(field_of_it), json!(n))].into(), ..Edit::default() }
 }
 
-/// Each change set a large field, and a small field that no later change touched. So the change
-/// kept its superseded large value for ever, and a document that showed 9 kB took 18.
+/// Each change sets a large field, and a small field that no later change touches. The superseded
+/// large value must be evictable although its change stays live.
 #[test]
 fn a_superseded_value_gives_its_room_back_though_its_change_still_shows() {
     let mut node = small(0);
@@ -59,7 +60,7 @@ fn a_superseded_value_gives_its_room_back_though_its_change_still_shows() {
     }
     let before = node.room().settings;
     assert!(before.history > 400_000, "history has the room that nothing else needs: {before:?}");
-    // Room is needed: as many documents fit, with these among them, as if there was no history.
+    // Under pressure, as many documents fit in total as if there were no history.
     let (all, _) = fill(&mut node);
     assert!(all > 100, "only {all} fit");
     for n in 0..documents {
@@ -84,7 +85,7 @@ fn a_superseded_value_gives_its_room_back_though_its_change_still_shows() {
     }
 }
 
-/// A peer that sends a change without a value that shows could take the value away.
+/// A peer must not be able to delete a live value by omitting it from a change.
 #[test]
 fn a_change_without_a_value_that_shows_is_not_taken() {
     let (mut node, mut late) = (small(0), small(1));
@@ -93,7 +94,7 @@ fn a_change_without_a_value_that_shows_is_not_taken() {
     let outputs = late.merge(robbed.clone(), true, now(2000));
     assert!(outputs.untaken && outputs.commit.is_empty() && outputs.send.is_empty());
     assert!(late.document(&path()).is_none());
-    // The node takes it once it knows the change that superseded the value.
+    // The node accepts the abridged change once it has the change that superseded the value.
     let second = write(&mut node, &path(), two(2, 2)).unwrap();
     take(&mut late, [second, robbed]);
     assert_eq!(shown(&late), shown(&node));
@@ -110,7 +111,7 @@ fn how_a_field_stood_whose_value_is_left_out_is_not_known_any_more() {
     assert_eq!(forgotten(&node, &first), None);
     let outputs = node.compact();
     assert!(matches!(outputs.commit.ops[..], [StoreOp::Put(_)]));
-    // Until the abridged change is on disk, a peer gets the first change whole.
+    // Until the abridged copy is durable, peers get the full change.
     assert!(node.delta(&Vector::default()).0.iter().all(|c| c.left_out().next().is_none()));
     node.committed(&outputs.commit);
     assert_eq!(forgotten(&node, &first), Some(field(0)));
@@ -118,15 +119,14 @@ fn how_a_field_stood_whose_value_is_left_out_is_not_known_any_more() {
     assert_eq!(node.bytes(), node.room().settings.total());
 }
 
-/// Fills a replica with documents `logs/0`, `logs/1`, ... until one is refused.
+/// Writes documents `logs/0`, `logs/1`, ... until one is rejected. Returns the count and the error.
 fn fill(node: &mut Replica) -> (usize, WriteError) {
     (0..1000)
         .find_map(|n| Some((n, write(node, &at(&format!("logs/{n}")), large(n)).err()?)))
         .expect("a store is full at some time")
 }
 
-/// 104 MB were written in 116 documents, and all removed: "0 documents, 104.5 MB", and every
-/// further write was refused, for ever.
+/// After a full store is emptied, its history must not block further writes.
 #[test]
 fn what_was_removed_gives_its_room_back_when_room_is_needed() {
     let mut node = small(0);
@@ -142,8 +142,7 @@ fn what_was_removed_gives_its_room_back_when_room_is_needed() {
     assert!(node.room().settings.markers < 100_000, "what a removal leaves is small");
 }
 
-/// Four documents of 0.9 MB were updated 29 times each: further writes were refused as well, though
-/// only 3.6 MB were live.
+/// Many updates to a few large documents must not fill the quota with history.
 #[test]
 fn what_was_superseded_gives_its_room_back_when_room_is_needed() {
     let mut node = small(0);
@@ -154,13 +153,14 @@ fn what_was_superseded_gives_its_room_back_when_room_is_needed() {
     assert!(room.settings.live < 40_000 && room.settings.total() <= 1_000_000, "{room:?}");
     let kept = node.document(&at("logs/3")).unwrap().history().count();
     assert!(kept > 20, "history has the room that nothing else needs: {kept}");
-    // Room is needed: what lives comes first, and the oldest of history goes first.
+    // Under pressure, live changes take priority and the oldest history is evicted first.
     fill(&mut node);
     let room = node.room();
     assert!(room.settings.live > 980_000 && room.settings.total() <= 1_000_000, "{room:?}");
 }
 
-/// Only the latest value of a field was kept, and `revert` took the field away.
+/// If only a field's latest value is stored, `revert` must not conclude that the field did not
+/// exist before.
 #[test]
 fn what_history_let_go_is_not_taken_for_what_was_not_there() {
     let mut node = small(0);
@@ -179,8 +179,8 @@ fn what_history_let_go_is_not_taken_for_what_was_not_there() {
     assert_eq!(forgotten(&node, &latest), None);
 }
 
-/// The first change stayed, since it still showed another field; so its old value seemed to have held for
-/// years.
+/// The first change stays because another of its fields is live. Its old value must not be reported
+/// for the period whose changes were evicted.
 #[test]
 fn how_a_field_stood_is_not_claimed_where_history_let_go_of_it() {
     let limits = Limits {
@@ -208,7 +208,7 @@ fn how_a_field_stood_is_not_claimed_where_history_let_go_of_it() {
     assert_eq!(unknown, [&field(0)].into(), "a change that is dated ahead tells no time");
 }
 
-/// A member filled every node's memory, whatever the limit was.
+/// One member must not be able to exhaust every node's memory by ignoring the quota.
 #[test]
 fn beyond_three_times_the_limit_nothing_more_is_taken_of_who_wrote_most() {
     let (mut node, mut honest) = (small(0), small(1));
@@ -229,7 +229,7 @@ fn beyond_three_times_the_limit_nothing_more_is_taken_of_who_wrote_most() {
     assert!(!node.merge(change, false, now(2000)).untaken, "all others write as before");
 }
 
-/// Each node that a member let in could write as much as all together may.
+/// A member can admit many nodes, each of which writes just under the whole quota.
 #[test]
 fn a_flood_by_many_nodes_ends_at_four_times_the_limit_and_can_be_cleared() {
     let (mut node, mut honest) = (small(0), small(1));
@@ -255,7 +255,8 @@ fn a_flood_by_many_nodes_ends_at_four_times_the_limit_and_can_be_cleared() {
     }
 }
 
-/// Nobody can take away what a member put into records. It took all room, also after the member's removal.
+/// System records that a member wrote cannot be deleted, even after its removal, so they must not
+/// use up the whole quota.
 #[test]
 fn records_that_a_member_filled_leave_room_for_settings_and_new_members() {
     let (mut node, mut flood) = (small(0), Replica::new(DC, key(2), Limits::default()));
@@ -271,8 +272,7 @@ fn records_that_a_member_filled_leave_room_for_settings_and_new_members() {
 #[test]
 fn the_oldest_of_all_history_yields_first() {
     let mut node = small(0);
-    // Each document has fewer changes than history keeps of it in any case: nothing but the room
-    // makes them go.
+    // Each document stays below the per-document history limit, so only the quota causes eviction.
     let dots: Vec<Dot> = (0..150)
         .map(|n| write(&mut node, &at(&format!("logs/{}", n % 6)), large(n)).unwrap().dot)
         .collect();
@@ -300,7 +300,7 @@ fn a_full_store_takes_what_makes_room_what_settles_and_what_grows_nothing() {
         write(&mut node, &at("logs/3"), flag("more and more")),
         Err(WriteError::Full(_))
     ));
-    // A conflict came.
+    // Create a conflict.
     let outputs = node.merge(theirs, false, now(9000));
     node.committed(&outputs.commit);
     write(&mut node, &flags, flag("settled, in more words than before")).unwrap();
@@ -336,15 +336,15 @@ fn the_data_centers_own_records_have_room_of_their_own() {
     for n in 0..60 {
         write(&mut node, &at(&format!("@member/{n}")), say("name", "n")).unwrap();
     }
-    // The history of the records is forgotten within the room of the records, and takes no room of
-    // the settings.
+    // The history of system records is evicted within their own quota, and does not affect the
+    // settings.
     for n in 0..1000 {
         write(&mut node, &at(&format!("@member/{}", n % 60)), say("name", &format!("{n}")))
             .unwrap();
     }
     let room = node.room();
     assert!(room.records.total() <= 50_000 && room.settings.total() <= 1_000_000, "{room:?}");
-    // Where even that room is used up, a member can still be removed.
+    // A member can be removed even when that quota is exhausted.
     let refused = (60..1000)
         .find_map(|n| write(&mut node, &at(&format!("@invite/{n}")), say("name", "n")).err());
     let words = refused.expect("there is a bound").to_string();
@@ -403,12 +403,12 @@ fn compacting_forgets_all_history_of_the_settings_and_nothing_else() {
     assert_eq!(node.bytes(), after.settings.total() + after.records.total());
 }
 
-/// A replica in which history finds no room at all, or next to none.
+/// Returns a replica with a quota of `total_bytes`, to leave little or no space for history.
 fn pressed(n: u8, total_bytes: usize) -> Replica {
     Replica::new(DC, key(n), Limits { total_bytes, ..Limits::default() })
 }
 
-/// Merges changes into a node and stores them.
+/// Merges changes into a node and commits them.
 fn take(node: &mut Replica, changes: impl IntoIterator<Item = SignedChange>) {
     for change in changes {
         let outputs = node.merge(change, false, now(2_000_000));
@@ -417,7 +417,7 @@ fn take(node: &mut Replica, changes: impl IntoIterator<Item = SignedChange>) {
     }
 }
 
-/// What the settings take, worked out the slow way.
+/// Recomputes the storage used by settings from scratch.
 fn looked_up(node: &Replica) -> Sizes {
     let mut sizes = Sizes::default();
     for document in node.documents.values() {
@@ -436,8 +436,7 @@ fn looked_up(node: &Replica) -> Sizes {
                 sides.filter(|side| side.value.is_some()).any(|s| s.change.dot == change.dot);
             match (shows || contested, holds) {
                 (true, _) => sizes.live += bytes,
-                // A sibling that sets the same value as the winner is in no conflict, but it is
-                // live.
+                // A sibling with the same value as the winner is not a conflict, but is still live.
                 (false, true) if change.set.keys().any(|field| stands(&field)) => {
                     sizes.live += bytes
                 }
@@ -452,7 +451,7 @@ fn looked_up(node: &Replica) -> Sizes {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
-    /// The changes come in any order, with sessions between, and with any room for history.
+    /// Holds for any order of changes and sync sessions, and any history quota.
     #[test]
     fn who_forgot_under_pressure_and_who_kept_everything_show_the_same(
         steps in steps_and_trials(),
@@ -480,13 +479,13 @@ proptest! {
         };
         session(&a, &mut b);
         session(&b, &mut a);
-        // What waited at the first for changes that only the second had is told now.
+        // A third session delivers changes that depended on ones that only the second node had.
         session(&a, &mut b);
-        // A late node hears of the changes from a node that has forgotten all its history.
+        // A lagging node syncs from a node that has evicted all its history.
         let outputs = b.compact();
         b.committed(&outputs.commit);
         session(&b, &mut late);
-        // What was forgotten comes once more, and is not taken for new.
+        // Evicted changes arrive again, and must not be treated as new.
         take(&mut a, changes.clone());
         let (kept, Seen { vector: seen, .. }) = a.delta(&Vector::default());
         let limits = Limits { total_bytes: room, ..Limits::default() };

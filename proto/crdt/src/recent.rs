@@ -1,13 +1,14 @@
-//! Values that come again and again, such as the names of fields, are made and kept in memory once.
+//! A small interning cache, so that frequently repeated values such as field names are allocated
+//! once.
 
-/// How many values are compared with one that comes.
+/// Number of cached values.
 const RECENT_MAX: usize = 32;
 
-/// The values that came last. Cloning one must be cheap.
+/// A ring buffer of recently used values, which must be cheap to clone.
 #[derive(Debug)]
 pub(super) struct Recent<T> {
     values: Vec<T>,
-    /// Which of them the next new one replaces, once there are [`RECENT_MAX`].
+    /// The index to overwrite next, once the cache holds [`RECENT_MAX`] values.
     oldest: usize,
 }
 
@@ -27,16 +28,16 @@ impl<T: Clone> Recent<T> {
         self.values.len()
     }
 
-    /// The one of the last values that `is_it` finds; else a new one.
+    /// Returns the cached value that satisfies `matches`, or creates and caches one with `new`.
     ///
     /// # Errors
-    /// That of `new`.
+    /// Any error from `new`.
     pub(super) fn find_or<E>(
         &mut self,
         is_it: impl Fn(&T) -> bool,
         new: impl FnOnce() -> Result<T, E>,
     ) -> Result<T, E> {
-        // The newest value is the likeliest one.
+        // The newest value is the most likely match.
         let (newer, older) = self.values.split_at(self.oldest);
         if let Some(known) = older.iter().chain(newer).rfind(|value| is_it(value)) {
             return Ok(known.clone());

@@ -1,5 +1,5 @@
-//! `Register`: the writes that decide one field of a document. `Kept`: a change, and how many
-//! registers need it.
+//! The multi-value register behind each field of a document ([`Register`]), and the
+//! reference-counted history entry of a change ([`Kept`]).
 
 use std::ops::{Deref, DerefMut};
 use std::slice;
@@ -10,40 +10,43 @@ use super::path::Field;
 use super::sizes::{Role, Sizes};
 use super::vector::{Dot, Vector, Writer};
 
-/// How far ahead of what has come a write names changes of which it heard by others.
+/// Maximum distance, in sequence numbers, by which a reference that a write passes on may lie ahead
+/// of the changes received.
 const AHEAD_MAX: u64 = 4096;
 
-/// How many such changes are kept in mind for one register.
+/// Maximum number of unresolved references stored per register.
 const DOUBTS_MAX: usize = 4096;
 
-/// How many such changes a write names.
+/// Maximum number of unresolved references that a write passes on.
 const DOUBTS_NAMED_MAX: usize = 64;
 
-/// How much a write names of what it saw of a register. Nobody takes a change that names very much.
+/// How much of a register's causal context a write includes. Peers reject changes with too many
+/// references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Extent {
-    /// All of it.
+    /// The full context.
     All,
-    /// At most so many siblings, the latest. Others stay beside the write, as conflicts; and a node
-    /// that gets an old change late may show it as one, too.
+    /// At most this many of the newest siblings. The other siblings remain as conflicts, and a node
+    /// that receives an old change late may show it as a conflict too.
     Siblings(usize),
 }
 
-/// What changes named that had not come. Nearly always there is nothing.
+/// References to changes that have not arrived, as `(referencing change, referenced change)`.
+/// Almost always empty.
 type Doubts = Option<Box<Vec<(Dot, Dot)>>>;
 
-/// Which part of a document a register is for.
+/// The part of a document that a register represents.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Part<'f> {
     Field(&'f Field),
-    /// The removals that no other change had seen.
+    /// Removals that no other change has seen.
     Removals,
-    /// The removals that no other removal has taken over.
+    /// Removals that no other removal has replaced.
     Tombs,
 }
 
 impl Part<'_> {
-    /// What a change names of this part.
+    /// Returns the dots that `change` references for this register.
     fn named_by<'c>(&self, change: &'c Change) -> &'c [Dot] {
         let named = match self {
             Self::Field(field) => change.based_on.get(*field),
@@ -54,23 +57,22 @@ impl Part<'_> {
     }
 }
 
-/// The writes to one field (or the removals of the document) that no known change supersedes.
+/// A multi-value register: the writes to one field (or the removals of the document) that no known
+/// change supersedes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Register {
     siblings: Siblings,
-    /// What the merged changes had seen of this register: for each writer, the number of its latest
-    /// change. A writer has seen its own earlier changes, so the number stands for these, too.
-    /// Invariant: `seen` covers no sibling.
+    /// The causal context: for each writer, the latest sequence number that the merged changes had
+    /// seen in this register, which implies the earlier ones. Invariant: it covers no sibling.
     seen: Vector,
-    /// What changes named that had not come: the change, and what it named.
+    /// References to changes that have not arrived yet.
     doubts: Doubts,
-    /// How many bytes the field takes as JSON, with its name; 0 where it does not show.
+    /// JSON size of the field including its name; 0 if it is not live.
     pub(super) shown_bytes: u32,
 }
 
 impl Register {
-    /// Takes a change in, unless a merged change had seen it. Answers whether the change became a
-    /// sibling.
+    /// Adds a change as a sibling, unless it is already superseded. Returns whether it was added.
     pub(super) fn insert(&mut self, change: &SignedChange, part: Part) -> bool {
         if self.has_seen(change, part) {
             return false;
@@ -94,7 +96,8 @@ impl Register {
         self.siblings = Siblings::Others(siblings.into());
     }
 
-    /// Takes a change to a terminal field in, unless it is a sibling already. Answers whether it became one.
+    /// Adds a change to a terminal field, unless it is already a sibling. Returns whether it was
+    /// added.
     pub(super) fn insert_terminal(&mut self, change: &SignedChange) -> bool {
         let is_new =
             self.siblings.binary_search_by_key(&change.stamp(), |sibling| sibling.stamp()).is_err();
@@ -104,23 +107,23 @@ impl Register {
         is_new
     }
 
-    /// Takes the abridged copy of a sibling in place of the whole one.
+    /// Replaces a sibling with its abridged copy.
     pub(super) fn take_abridged(&mut self, change: &SignedChange) {
         let whole = self.siblings.iter_mut().filter(|sibling| sibling.dot == change.dot);
         whole.for_each(|whole| *whole = change.clone());
     }
 
-    /// The siblings, in the order of their stamps.
+    /// Returns the siblings in stamp order.
     pub(super) fn siblings(&self) -> &[SignedChange] {
         &self.siblings
     }
 
-    /// Whether this change is a sibling.
+    /// Returns whether the change with this dot is a sibling.
     pub(super) fn holds(&self, dot: &Dot) -> bool {
         self.siblings.iter().any(|sibling| sibling.dot == *dot)
     }
 
-    /// Whether a merged change had seen this change to the register.
+    /// Returns whether a merged change supersedes `change` in this register.
     pub(super) fn has_seen(&self, change: &Change, part: Part) -> bool {
         let doubts = self.doubts.iter().flat_map(|doubts| doubts.iter());
         let had_seen = |(by, named): &(Dot, Dot)| {
@@ -129,11 +132,11 @@ impl Register {
         self.seen.covers(&change.dot) || doubts.into_iter().any(had_seen)
     }
 
-    /// Notes that a merged change had seen these changes. Answers with the siblings that it
+    /// Records that `by` has seen the dots `seen`, and removes and returns the siblings that it
     /// supersedes.
     ///
-    /// A change cannot have seen another one that was made with knowledge of it, whatever it says: so
-    /// nobody supersedes what others will write later.
+    /// A change cannot supersede one that references it, whatever it claims. This stops a node from
+    /// superseding the future writes of others.
     pub(super) fn supersede(
         &mut self,
         by: &Change,
@@ -161,17 +164,18 @@ impl Register {
         gone
     }
 
-    /// Whether a change named others that have not come.
+    /// Returns whether a change references others that have not arrived.
     pub(super) fn has_doubts(&self) -> bool {
         self.doubts.is_some()
     }
 
-    /// Whether a change names others of this writer that have not come.
+    /// Returns whether a change references changes of `writer` that have not arrived.
     pub(super) fn doubts(&self, writer: &Writer) -> bool {
         self.doubts.iter().flat_map(|doubts| doubts.iter()).any(|(_, dot)| dot.writer == *writer)
     }
 
-    /// Believes what was named of a writer up to the number up to which all of its changes have come.
+    /// Accepts the references to each writer up to the sequence number to which all of its changes
+    /// have arrived.
     pub(super) fn settle_doubts(&mut self, known: &dyn Fn(&Writer) -> u64) {
         let Some(doubts) = &mut self.doubts else { return };
         doubts.retain(|(_, named)| {
@@ -184,12 +188,12 @@ impl Register {
         }
     }
 
-    /// Whether no merged change had seen any change to this register.
+    /// Returns whether the causal context is empty.
     pub(super) fn has_seen_nothing(&self) -> bool {
         self.seen.is_empty() && self.doubts.is_none()
     }
 
-    /// Names these changes no longer as seen.
+    /// Removes the dots that satisfy `is_stable` from the causal context.
     pub(super) fn forget_seen(&mut self, is_settled: impl Fn(&Dot) -> bool) {
         self.seen.retain(|writer, seq| !is_settled(&Dot { writer: *writer, seq }));
         self.doubts.take_if(|doubts| {
@@ -198,14 +202,14 @@ impl Register {
         });
     }
 
-    /// Notes that a change to this register was seen, unless it is a sibling.
+    /// Adds a dot to the causal context, unless it is a sibling.
     pub(super) fn note_seen(&mut self, dot: &Dot) {
         if !self.holds(dot) {
             self.seen.raise(dot.writer, dot.seq);
         }
     }
 
-    /// Takes a sibling out that nothing supersedes. Answers whether it was one.
+    /// Removes a sibling without superseding it. Returns whether it was present.
     pub(super) fn take_out(&mut self, dot: &Dot) -> bool {
         let held = self.holds(dot);
         if held {
@@ -215,18 +219,19 @@ impl Register {
         held
     }
 
-    /// Whether the register says nothing.
+    /// Returns whether the register has neither siblings nor a causal context.
     pub(super) fn is_empty(&self) -> bool {
         self.siblings.is_empty() && self.has_seen_nothing()
     }
 
-    /// What a write says that it saw: for each writer, the latest change to this register.
+    /// Returns the causal context for a new write: the latest change of each writer to this
+    /// register.
     pub(super) fn dots(&self, known: &dyn Fn(&Writer) -> u64, extent: Extent) -> Box<[Dot]> {
         let (mut seen, most) = match extent {
             Extent::All => (self.seen.clone(), usize::MAX),
             Extent::Siblings(most) => (Vector::default(), most),
         };
-        // What is on its way is named, too; and what nobody can have written is not.
+        // Include changes that are still in transit, but not implausible sequence numbers.
         let doubts = self.doubts.iter().flat_map(|doubts| doubts.iter());
         let doubts = doubts.filter(|_| extent == Extent::All);
         let plausible =
@@ -241,12 +246,11 @@ impl Register {
     }
 }
 
-/// The siblings of a register, in the order of their stamps. Nearly always it is one, which then
-/// needs no memory but this.
+/// The siblings of a register, in stamp order. The usual single sibling needs no allocation.
 #[derive(Debug, Clone)]
 enum Siblings {
     One(SignedChange),
-    /// None, or more than one.
+    /// Zero, or more than one.
     Others(Box<[SignedChange]>),
 }
 
@@ -288,7 +292,7 @@ impl DerefMut for Siblings {
     }
 }
 
-/// A register that most documents do not need: it takes memory once it is changed.
+/// A register that is allocated on first mutation, because most documents never use it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct RareRegister(Option<Box<Register>>);
 
@@ -307,24 +311,24 @@ impl DerefMut for RareRegister {
     }
 }
 
-/// A change that is kept, and how many registers need it. Invariant: `values` and `marks` together
-/// count the registers in which the change is a sibling.
+/// A stored change with its reference counts. Invariant: `values` plus `marks` is the number of
+/// registers in which the change is a sibling.
 #[derive(Debug, Clone)]
 pub(super) struct Kept {
     pub(super) change: SignedChange,
-    /// In how many fields the change is a sibling that sets a value, which shows or is in a
-    /// conflict.
+    /// Number of fields in which the change is a sibling that sets a value, whether current or
+    /// conflicting.
     values: u32,
-    /// In how many registers it is a sibling that takes the field or the document away.
+    /// Number of registers in which the change is a sibling that deletes the field or the document.
     marks: u32,
-    /// How many bytes the values take that can be left out, because no register needs them.
+    /// Size of the superseded values that could be omitted.
     idle_bytes: u32,
-    /// Whether it is a trial that has ended here.
+    /// Whether the change is a trial that has expired on this node.
     pub(super) is_over: bool,
 }
 
 impl Kept {
-    /// A change that nothing holds yet.
+    /// Creates an entry that no register references yet.
     pub(super) fn new(change: SignedChange) -> Self {
         let idle_bytes = change.set.keys().map(|field| weight(&change, field)).sum();
         Self { change, values: 0, marks: 0, idle_bytes, is_over: false }
@@ -338,35 +342,37 @@ impl Kept {
         }
     }
 
-    /// How many bytes the change takes. Values that can be left out count as history, whatever the
-    /// rest is.
+    /// Returns the storage used by the change. Omittable values count as history, whatever its
+    /// role.
     pub(super) fn sizes(&self) -> Sizes {
         let size = self.change.size_bytes();
-        // Two changes with one stamp, which no honest writer makes, could make it more.
+        // Two changes with the same stamp, which no honest writer produces, could inflate the
+        // count.
         let idle = size.min(self.idle_bytes as usize);
         let mut sizes = Sizes { history: idle, ..Sizes::default() };
         *sizes.of(self.role()) += size - idle;
         sizes
     }
 
-    /// Whether a register needs the change, but not all of its values.
+    /// Returns whether the change is still a sibling but has superseded values that can be omitted.
     pub(super) fn can_be_abridged(&self) -> bool {
         self.role() != Role::History && self.idle_bytes > 0
     }
 
-    /// Takes the copy that leaves out the values which no register needs.
+    /// Replaces the change with its abridged copy.
     pub(super) fn abridge(&mut self, abridged: SignedChange) {
         (self.change, self.idle_bytes) = (abridged, 0);
     }
 
-    /// The change is a sibling of this field's register now; `None` means a register of removals.
+    /// Records that the change became a sibling of `field`, or of a removal register if `field` is
+    /// `None`.
     pub(super) fn hold(&mut self, field: Option<&Field>) {
         *self.count(field) += 1;
         let needed = field.map_or(0, |field| weight(&self.change, field));
         self.idle_bytes = self.idle_bytes.saturating_sub(needed);
     }
 
-    /// The change is no sibling of that register any more.
+    /// Records that the change is no longer a sibling in that register.
     pub(super) fn let_go(&mut self, field: Option<&Field>) {
         let count = self.count(field);
         *count = count.saturating_sub(1);
@@ -374,8 +380,8 @@ impl Kept {
         self.idle_bytes = self.idle_bytes.saturating_add(idle);
     }
 
-    /// How many live bytes of the change would stop being live if these fields, in which it is a
-    /// sibling, were written anew.
+    /// Returns how many live bytes would be freed by overwriting `fields`, in which the change is a
+    /// sibling.
     pub(super) fn freed_without(&self, fields: &[&Field]) -> usize {
         let values = || fields.iter().filter(|field| self.change.gives(field));
         match self.role() {
@@ -385,8 +391,8 @@ impl Kept {
         }
     }
 
-    /// The count for this field's register: `values` or `marks`. `None` means a register of
-    /// removals.
+    /// Returns the reference count that applies to `field`, or to a removal register if `field` is
+    /// `None`.
     fn count(&mut self, field: Option<&Field>) -> &mut u32 {
         match field.is_some_and(|field| self.change.gives(field)) {
             true => &mut self.values,
@@ -395,7 +401,7 @@ impl Kept {
     }
 }
 
-/// As [`SignedChange::weight`]. A change has far less than 4 GB.
+/// Returns [`SignedChange::weight`] as a `u32`. Changes are far smaller than 4 GB.
 fn weight(change: &SignedChange, field: &Field) -> u32 {
     change.weight(field) as u32
 }

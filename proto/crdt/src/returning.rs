@@ -1,10 +1,9 @@
-//! Returning: a node takes over all that a member holds, and adds the changes that only it has.
+//! Resync: a node adopts a member's full snapshot, and adds the changes that only it has.
 //!
-//! A node returns where it does not hold what the members have agreed on ([`super::floor`]): its disk
-//! was rolled back or damaged, or it was let in by a member that did not hold it yet. It cannot merge
-//! what it lacks change by change: what the members have forgotten would show again beside changes
-//! that name it no longer. So it reads the member's changes together with its own as if they came
-//! from one disk.
+//! A node resyncs if it lacks changes below the GC watermark ([`super::floor`]), because its disk
+//! was rolled back or damaged, or because it was admitted by a member that did not have them yet.
+//! Merging change by change would resurrect garbage-collected data, which newer changes no longer
+//! reference. So the node loads the member's changes and its own together, as if from one disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,22 +17,22 @@ use super::path::Path;
 use super::vector::{Dot, Vector};
 use super::{Commit, Replica, StoreOp};
 
-/// All that a replica has on disk.
+/// A snapshot of a replica's durable state.
 #[derive(Debug, Clone, Default)]
 pub struct Holdings {
     /// The changes.
     pub changes: Vec<SignedChange>,
-    /// How far each writer was seen that is not closed.
+    /// The version vector, excluding closed writers.
     pub vector: Vector,
-    /// What is left of latest changes that were forgotten.
+    /// Signed heads of the writers whose latest change was evicted.
     pub tallies: Vec<Tally>,
-    /// What all members have agreed on.
+    /// The GC watermark.
     pub floor: Floor,
 }
 
 impl Holdings {
-    /// Whether other changes supersede all values that changes leave out. Holdings that are not whole
-    /// would take values away.
+    /// Returns whether every omitted value is superseded by another change in the snapshot.
+    /// Adopting an incomplete snapshot would lose live values.
     pub fn is_whole(&self) -> bool {
         let is_abridged = |change: &&SignedChange| change.left_out().next().is_some();
         let abridged: Vec<&SignedChange> = self.changes.iter().filter(is_abridged).collect();
@@ -44,7 +43,7 @@ impl Holdings {
                 document.merge(change.clone(), &|_| u64::MAX);
             }
         }
-        // The Data Center's own records are evidence: they come whole.
+        // System records serve as evidence, so they must never be abridged.
         let can_go = |change: &SignedChange| {
             !change.path.is_reserved() && documents[&change.path].can_do_without(change)
         };
@@ -52,19 +51,19 @@ impl Holdings {
     }
 }
 
-/// What a node has become by returning, and how its disk gets there.
+/// The result of a resync: the new replica, and the commit that brings the disk to its state.
 #[derive(Debug)]
 pub struct Return {
-    /// The replica, as if it had been read from the disk after the commit.
+    /// The replica, as it would be loaded from disk after the commit.
     pub replica: Replica,
-    /// To be stored in one commit.
+    /// The operations to store atomically.
     pub commit: Commit,
-    /// The changes that are new here, for watchers.
+    /// The changes that are new on this node, for watchers.
     pub news: Vec<SignedChange>,
 }
 
 impl Replica {
-    /// All that this replica has on disk.
+    /// Returns a snapshot of this replica's durable state.
     pub fn holdings(&self) -> Holdings {
         Holdings {
             changes: self.changes().cloned().collect(),
@@ -74,8 +73,8 @@ impl Replica {
         }
     }
 
-    /// What this replica becomes with a member's holdings, which are [whole](Holdings::is_whole). All
-    /// that was merged here must be on disk.
+    /// Builds the replica that results from adopting a member's snapshot, which must be
+    /// [complete](Holdings::is_whole). All local changes must be durable.
     #[must_use]
     pub fn returned(&self, theirs: Holdings, now: Now) -> Return {
         debug_assert!(self.undurable.is_empty(), "a return follows on a commit");
@@ -116,7 +115,7 @@ impl Replica {
         Return { replica, commit, news }
     }
 
-    /// The steps by which the disk of this replica becomes that of another one.
+    /// Returns the storage operations that turn this replica's disk into that of `next`.
     fn steps_to(&self, next: &Self) -> Vec<StoreOp> {
         let gone = self.changes().filter(|change| next.change(&change.dot).is_none());
         let gone = gone.map(|change| StoreOp::Forget(change.dot));

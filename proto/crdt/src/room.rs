@@ -1,27 +1,25 @@
-//! Room: which changes take it, which are forgotten to make it, and which writes are refused for
-//! lack of it.
+//! Quotas: storage accounting, history eviction and the rejection of writes.
 //!
-//! *Live* changes count against the limit: those with a value that shows, or is in a conflict.
-//! *History* is what is superseded: whole changes, and values in a live change. History may take
-//! the room that is left. Where all changes together would take more than the limit, the oldest
-//! history is forgotten first, earlier than the usual rule of 32 changes and 30 days says. A live
-//! change then loses its superseded values (see [`super::change`]), but not the small ones, which
-//! its signature needs. *Markers* are changes that only say that a field or a document is gone.
-//! They stay, for they hide writes that did not know of them and come late. They are small, for
-//! they carry no value, and they are never refused.
+//! *Live* changes, which have a current or conflicting value, count against the quota. *History*
+//! consists of superseded changes and the superseded values of live changes, and may use the
+//! remaining space. If the total exceeds the quota, the oldest history is evicted ahead of the
+//! usual retention of 32 changes and 30 days. A live change then loses its superseded values (see
+//! [`super::change`]), except the small ones, which its signature covers directly. *Tombstones*
+//! only delete a field or a document. They are kept because they hide concurrent writes that arrive
+//! late; they carry no values, so they are small and never rejected.
 //!
-//! A node forgets without asking others. It forgets a change once the vector covers the change and
-//! the change is wholly superseded; the changes that stay name all that they superseded (see
-//! [`super::document`]). A peer that lacks both gets the changes that stay, and the vector. An
-//! abridged change is sent last, and a peer takes it only if it knows the changes that superseded
-//! the values which are left out. So no member can take values away by leaving them out.
+//! Eviction needs no coordination. A node may evict a change that is fully superseded and covered
+//! by its version vector, because the remaining changes reference everything that they superseded
+//! (see [`super::document`]). A peer that has neither gets the remaining changes and the vector.
+//! Abridged changes are sent last, and a peer accepts one only if it has the changes that
+//! superseded the omitted values. So a member cannot delete values by omitting them.
 //!
-//! A node refuses only its own writes. It merges a change that another node acknowledged, however
-//! much room the change takes, or the nodes would never show the same. So memory is bounded only by
-//! the limit that each writer checks against its own copy: each side of a partition can fill the
-//! room that was left when the partition began. After the heal the live changes may then exceed the
-//! limit. All history is forgotten then, and writes that add to the live changes are refused until
-//! these are below the limit again. Only a flood ends merging, too ([`Replica::is_flooded_by`]).
+//! A node applies the quota only to its own writes. It merges a change that another node has
+//! acknowledged regardless of size, or the nodes would never converge. Memory is therefore bounded
+//! only by the check that each writer makes against its own copy, and each side of a partition can
+//! fill the space that was free when it began. If the live changes exceed the quota after the
+//! partition heals, all history is evicted and writes that add live bytes are rejected until usage
+//! drops. Merging stops only in a flood ([`Replica::is_flooded_by`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,46 +35,46 @@ use super::sizes::{Bytes, Sizes};
 use super::vector::Dot;
 use super::{Commit, Outputs, Replica, SignedChange, StoreOp, WriteError, is_seen};
 
-/// How many bytes are kept free of settings: for the Data Center's own records (members, rights,
-/// invitations), and once more for repairs where the settings are full.
+/// Bytes reserved for system records (members, permissions, invitations). The same amount is
+/// available again for repairs when the settings quota is exhausted.
 pub const RESERVE_BYTES: usize = 16_000_000;
 
-/// From how many percent of the limit on a person is told that the settings are nearly full.
+/// Quota usage, in percent, at which the nearly-full warning is raised.
 const SHORT_PERCENT: usize = 95;
 
-/// Below how many percent of the limit that notice ends.
+/// Quota usage, in percent, below which the warning is cleared.
 const AMPLE_PERCENT: usize = 90;
 
-/// How many times the limit all changes may take together before nothing more is taken of the nodes that
-/// wrote too much.
+/// Total usage, as a multiple of the quota, above which changes from nodes that wrote too much are
+/// rejected.
 const FLOOD_FACTOR: usize = 3;
 
-/// How many times the limit they may take before nothing more is taken of any node. A member can spread a
-/// flood over nodes that it lets in, each of which stays below the limit.
+/// Total usage, as a multiple of the quota, above which changes from all nodes are rejected. A
+/// member could otherwise spread a flood over nodes that it admits, each staying below the quota.
 const CEILING_FACTOR: usize = 4;
 
-/// How many changes are forgotten at most by one step.
+/// Maximum number of changes evicted in one step.
 pub const FORGOTTEN_MAX: usize = 4096;
 
-/// How many of the largest holders of room a refusal names.
+/// Number of largest path prefixes listed in a quota error.
 const NAMED_MAX: usize = 3;
 
-/// How much room a replica takes, and how much it may take.
+/// The storage usage and quotas of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Room {
-    /// What the settings take.
+    /// Storage used by settings.
     pub settings: Sizes,
-    /// What the Data Center's own records take.
+    /// Storage used by system records.
     pub records: Sizes,
-    /// How many bytes of live changes the settings may have.
+    /// The quota for live settings, in bytes.
     pub limit: usize,
-    /// How many bytes are kept free of settings.
+    /// Bytes reserved for system records.
     pub reserve: usize,
 }
 
 impl Room {
-    /// The notice that a person should make room, where the settings are nearly full. `stands`
-    /// tells whether the notice was given before: it then stays until there is clearly more room.
+    /// Returns a warning if the settings quota is nearly exhausted. If the warning `is_active`
+    /// already, it stays until usage has dropped clearly.
     pub fn shortage(&self, stands: bool) -> Option<String> {
         let percent = if stands { AMPLE_PERCENT } else { SHORT_PERCENT };
         let short = self.settings.live >= self.limit / 100 * percent;
@@ -90,25 +88,25 @@ impl Room {
     }
 }
 
-/// What one kind of documents takes. Invariant: `sizes` is the sum over its documents.
+/// Storage accounting for either the settings or the system records. Invariant: `sizes` is the sum
+/// over the pool's documents.
 #[derive(Debug, Default)]
 pub(super) struct Pool {
     pub(super) sizes: Sizes,
-    /// The superseded changes, oldest first.
+    /// Fully superseded changes, oldest first.
     superseded: BTreeSet<(Hlc, Dot)>,
-    /// The changes that are not wholly superseded and have values that can be left out, oldest
-    /// first.
+    /// Partly superseded changes with values that can be omitted, oldest first.
     idle: BTreeSet<(Hlc, Dot)>,
 }
 
 impl Pool {
-    /// The sizes of a document have changed from `before` to `after`.
+    /// Records that a document's sizes changed from `before` to `after`.
     pub(super) fn moved(&mut self, before: Sizes, after: Sizes) {
         self.sizes += after;
         self.sizes -= before;
     }
 
-    /// Notes what a document can forget from now on.
+    /// Registers history that has become evictable.
     pub(super) fn can_yield(&mut self, yields: Vec<Yield>) {
         for one in yields {
             match one {
@@ -123,7 +121,7 @@ impl Pool {
 }
 
 impl Pool {
-    /// A document does not hold this change any more.
+    /// Unregisters a change that its document no longer contains.
     pub(super) fn cannot_yield(&mut self, change: &SignedChange) {
         self.superseded.remove(&(change.at, change.dot));
         self.idle.remove(&(change.at, change.dot));
@@ -131,17 +129,19 @@ impl Pool {
 }
 
 impl Replica {
-    /// The node whose changes take the most room, and how many bytes they take.
+    /// Returns the node whose changes use the most space, and their size in bytes.
     pub fn largest_writer(&self) -> Option<(NodeId, usize)> {
         self.by_node.iter().map(|(node, bytes)| (*node, *bytes)).max_by_key(|(_, bytes)| *bytes)
     }
 
-    /// Whether nothing more is taken of a node: it wrote too much, or all nodes together did.
+    /// Returns whether changes from `node` are rejected as a flood, because it or the cluster as a
+    /// whole wrote too much.
     pub fn is_flooded_by(&self, node: &NodeId) -> bool {
         self.is_at_ceiling() || self.wrote_too_much(node)
     }
 
-    /// Whether a change is not taken because of a flood. At the ceiling, changes that help to end it still are.
+    /// Returns whether `change` is rejected as part of a flood. At the ceiling, changes that help
+    /// to end the flood are still accepted.
     pub(super) fn has_no_room_for(&self, change: &SignedChange) -> bool {
         let writer = change.dot.writer.node;
         let helps = |document: &Document| {
@@ -172,9 +172,9 @@ impl Replica {
         self.documents.contains_key(&Path::of_member(node))
     }
 
-    /// Whether all changes together take far more room than they may, and those of this node alone take more
-    /// than all may, which no honest node's can. The nodes that no record names count as one, for anybody can
-    /// make up many.
+    /// Returns whether total usage is far over quota and this node's changes alone exceed the whole
+    /// quota, which an honest node's cannot. Nodes without a member record count as one, because
+    /// anyone can generate keys.
     fn wrote_too_much(&self, node: &NodeId) -> bool {
         let limit = self.whole_limit();
         if self.bytes <= limit.saturating_mul(FLOOD_FACTOR) {
@@ -189,9 +189,10 @@ impl Replica {
         bytes > limit
     }
 
-    /// How much room is taken, and how much may be. Where the live records exceed the reserve, the
-    /// excess is taken off the limit of the settings, but at most half of it: what a hostile member has put
-    /// into records stays after its removal.
+    /// Returns the current usage and quotas.
+    ///
+    /// If live system records exceed the reserve, the excess reduces the settings quota, but by at
+    /// most half, because records written by a hostile member remain after its removal.
     pub fn room(&self) -> Room {
         let (settings, records) = (self.settings.sizes, self.records.sizes);
         let reserve = self.limits.reserve_bytes;
@@ -200,16 +201,18 @@ impl Replica {
         Room { settings, records, limit, reserve }
     }
 
-    /// How many bytes of live changes the records may have: the reserve, and what the settings
-    /// leave.
+    /// Returns the quota for live system records: the reserve plus whatever the settings leave
+    /// unused.
     fn records_limit(&self) -> usize {
         let left = self.limits.total_bytes.saturating_sub(self.settings.sizes.live);
         self.limits.reserve_bytes + left
     }
 
-    /// Whether a commit of this node has room. A commit that adds no live bytes always has, and so
-    /// has a change that only takes away, or that writes to a record which is there already. A
-    /// change that settles a conflict, or makes its document no larger, may use the reserve.
+    /// Checks a local commit against the quota.
+    ///
+    /// Always allows a commit that adds no live bytes, a change that only deletes, and a write to
+    /// an existing system record. A change that resolves a conflict or does not grow its document
+    /// may use the reserve.
     pub(super) fn room_for<'c>(
         &self,
         changes: impl Iterator<Item = &'c SignedChange> + Clone,
@@ -221,7 +224,7 @@ impl Replica {
                 && self.has_no_room_for(change)
         };
         if let Some(change) = changes.clone().find(is_refused) {
-            // No other node would take it.
+            // Every peer would reject it.
             let (of, bound) = (change.path.to_string(), self.whole_limit() * CEILING_FACTOR);
             return Err(WriteError::Bound {
                 of,
@@ -240,7 +243,8 @@ impl Replica {
             let freed: usize = of_kind().map(|change| self.freed_by(change)).sum();
             let live = pool.sizes.live;
             let after = (live + bytes).saturating_sub(freed);
-            // Records of other nodes take no room from those of this node: it can always invite and admit.
+            // Other nodes' records do not count against this node's, so it can always invite and
+            // admit.
             let own_fit = || {
                 let own = self.signed_by(self.node_id()).filter(|change| change.path.is_reserved());
                 own.map(SignedChange::size_bytes).sum::<usize>() + bytes <= limit
@@ -271,7 +275,8 @@ impl Replica {
         self.documents.get(&change.path).map_or(0, |document| document.freed_by(change))
     }
 
-    /// Whether a change makes its document no larger, or settles a conflict, or is of a record.
+    /// Returns whether a change to an existing document does not grow it, resolves a conflict, or
+    /// writes a system record.
     fn repairs(&self, change: &SignedChange) -> bool {
         self.documents.get(&change.path).is_some_and(|document| {
             let size = |change: &Change| document.size_with(change.set.iter(), change.unset.iter());
@@ -281,7 +286,7 @@ impl Replica {
         })
     }
 
-    /// The documents that take most; computed only where a write is refused.
+    /// Returns the path prefixes that use the most space. Computed only when a write is rejected.
     fn largest(&self, reserved: bool) -> Vec<Holder> {
         let mut holders: BTreeMap<&str, Holder> = BTreeMap::new();
         for (path, document) in &self.documents {
@@ -309,7 +314,7 @@ impl Replica {
         holders
     }
 
-    /// Forgets the oldest history where all that is kept takes more room than it may.
+    /// Evicts the oldest history if total usage exceeds the quota.
     pub(super) fn yield_history(&mut self, commit: &mut Commit) {
         let Room { settings, records, limit, reserve } = self.room();
         self.let_go(false, settings.total().saturating_sub(limit), commit);
@@ -317,17 +322,16 @@ impl Replica {
         self.let_go(true, records.total().saturating_sub(for_records), commit);
     }
 
-    /// Forgets all history of the settings, however much room there is: `peerage settings compact`.
-    /// One call forgets at most [`FORGOTTEN_MAX`] changes, so callers repeat it until nothing is
-    /// forgotten.
+    /// Evicts all history of the settings regardless of usage, for `peerage settings compact`. One
+    /// call evicts at most [`FORGOTTEN_MAX`] changes, so repeat it until nothing is evicted.
     pub fn compact(&mut self) -> Outputs {
         let mut outputs = Outputs::default();
         self.let_go(false, usize::MAX, &mut outputs.commit);
         outputs
     }
 
-    /// Forgets the oldest of history, until that many bytes are free: superseded changes, then
-    /// superseded values of the others. The Data Center's own records stay whole, for they are
+    /// Evicts the oldest history until `bytes` are freed: first superseded changes, then the
+    /// superseded values of other changes. System records are never abridged, because they serve as
     /// evidence.
     fn let_go(&mut self, reserved: bool, bytes: usize, commit: &mut Commit) {
         if bytes == 0 {
@@ -335,7 +339,7 @@ impl Replica {
         }
         let aim = self.pool(reserved).sizes.total().saturating_sub(bytes);
         for _ in 0..FORGOTTEN_MAX {
-            // A change above the vector must stay: it would be taken for a new one if it came again.
+            // A change beyond the vector must stay, or it would look new if it arrived again.
             let pool = if reserved { &self.records } else { &self.settings };
             let settled = |(_, dot): &&(Hlc, Dot)| is_seen(&self.vector, &self.floor, dot);
             let superseded = pool.superseded.iter().find(settled).copied();
@@ -365,8 +369,8 @@ impl Replica {
         self.forget_all(reserved, before, after, &[change], commit);
     }
 
-    /// Leaves the superseded values out of a change of the settings, and has the disk keep the
-    /// abridged change in its place.
+    /// Drops the superseded values from a settings change, and stores the abridged copy in its
+    /// place.
     fn abridge_one(&mut self, oldest: (Hlc, Dot), commit: &mut Commit) {
         self.settings.idle.remove(&oldest);
         self.sign();
@@ -379,8 +383,8 @@ impl Replica {
         commit.ops.extend(abridged.map(StoreOp::Put));
     }
 
-    /// Has the disk forget the changes that their document has forgotten. The sizes are those of
-    /// the document.
+    /// Queues the deletion of changes that their document has evicted. `before` and `after` are the
+    /// document's sizes.
     pub(super) fn forget_all(
         &mut self,
         reserved: bool,
@@ -407,8 +411,8 @@ impl Replica {
             }
         }
         for Dot { writer, seq } in forgotten.iter().map(|change| change.dot) {
-            // Without this, the gap among the writer's changes would look like a change that was
-            // not seen. Of a closed writer all changes were seen.
+            // Store the vector entry, or the gap in the writer's sequence would look like an unseen
+            // change. A closed writer does not need this.
             let seen = self.vector.seen(&writer);
             if self.stored_seen.seen(&writer) < seq && seq <= seen {
                 self.stored_seen.raise(writer, seen);

@@ -1,27 +1,26 @@
-//! The bytes of changes, counted by what the changes are good for.
+//! Storage accounting by category: live, tombstone and history.
 
 use std::fmt;
 
-/// What a kept change is good for.
+/// The storage category of a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// A value that it sets shows, or is in a conflict.
+    /// It has a current or conflicting value.
     Live,
-    /// It only says that a field or the document is gone.
+    /// It only deletes a field or the document.
     Marker,
-    /// All of it is superseded.
+    /// It is fully superseded.
     History,
 }
 
-/// The bytes of changes, as they were signed, by what they are good for.
+/// Encoded sizes of changes in bytes, by category.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Sizes {
-    /// Of the changes with a value that shows, or is in a conflict.
+    /// Changes with a current or conflicting value.
     pub live: usize,
-    /// Of the changes that only say that a field or a document is gone.
+    /// Tombstones: changes that only delete a field or a document.
     pub markers: usize,
-    /// Of the changes that are wholly superseded, and of the superseded values that can be left out
-    /// of other changes.
+    /// Fully superseded changes, and the omittable superseded values of other changes.
     pub history: usize,
 }
 
@@ -42,7 +41,7 @@ impl std::ops::SubAssign for Sizes {
 }
 
 impl Sizes {
-    /// All of them.
+    /// Returns the sum of all categories.
     pub fn total(&self) -> usize {
         self.live + self.markers + self.history
     }
@@ -56,7 +55,7 @@ impl Sizes {
     }
 }
 
-/// A size in its largest unit.
+/// Displays a byte count in B, kB or MB.
 pub(super) struct Bytes(pub(super) usize);
 
 impl fmt::Display for Bytes {

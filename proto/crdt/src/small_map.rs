@@ -1,7 +1,8 @@
-//! Maps and sets in the order of their keys, which take no more room than their entries.
+//! Compact ordered maps and sets without spare capacity.
 //!
-//! A `BTreeMap` makes room for eleven entries with the first one. A document needs several maps,
-//! and most of them have one entry, so the empty places would take more memory than all settings.
+//! A `BTreeMap` allocates space for eleven entries on the first insertion. A document has several
+//! maps, mostly with one entry each, so the unused slots would take more memory than the settings
+//! themselves.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet, btree_map};
@@ -12,19 +13,20 @@ use std::{fmt, mem, slice, vec};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// How many entries may be moved by an insertion or a removal.
+/// Size at which a mutated map switches to a tree. This bounds the entries moved by an insertion or
+/// removal.
 const FEW_MAX: usize = 64;
 
-/// A map that mostly has few entries. It does what a `BTreeMap` does, and also with many entries no
-/// insertion takes long.
+/// An ordered map optimized for few entries. It behaves like a `BTreeMap`, and insertions stay fast
+/// with many entries.
 #[derive(Clone)]
 pub struct SmallMap<K, V>(Entries<K, V>);
 
 #[derive(Clone)]
 enum Entries<K, V> {
-    /// In the order of their keys. A map that is made at once may have any number of them.
+    /// A slice sorted by key. A map that is built in one step may have any length.
     Row(Box<[(K, V)]>),
-    /// Where more than [`FEW_MAX`] entries came one by one.
+    /// Used once a map with [`FEW_MAX`] or more entries is mutated.
     #[expect(
         clippy::box_collection,
         reason = "in a document most maps are rows, which are smaller"
@@ -33,7 +35,7 @@ enum Entries<K, V> {
 }
 
 impl<K: Ord, V> SmallMap<K, V> {
-    /// How many entries there are.
+    /// Returns the number of entries.
     pub fn len(&self) -> usize {
         match &self.0 {
             Entries::Row(row) => row.len(),
@@ -41,12 +43,12 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// Whether there is no entry.
+    /// Returns whether the map is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The value of a key.
+    /// Returns the value for `key`.
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
@@ -54,7 +56,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         self.get_key_value(key).map(|(_, value)| value)
     }
 
-    /// The key as it is in the map, and its value.
+    /// Returns the stored key and its value.
     pub fn get_key_value<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
     where
         K: Borrow<Q>,
@@ -68,7 +70,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// Whether the key has a value.
+    /// Returns whether the map contains `key`.
     pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where
         K: Borrow<Q>,
@@ -76,7 +78,6 @@ impl<K: Ord, V> SmallMap<K, V> {
         self.get(key).is_some()
     }
 
-    /// The value of a key, to change it.
     pub(super) fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
@@ -87,7 +88,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// The value of a key, which is made if there is none.
+    /// Returns the value for `key`, inserting the default if it is missing.
     pub(super) fn entry(&mut self, key: &K) -> &mut V
     where
         K: Clone,
@@ -99,7 +100,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         self.get_mut(key).expect("it was inserted if it was missing")
     }
 
-    /// Gives a key a value. Answers with the value that it had.
+    /// Inserts a value and returns the previous one.
     pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.changing() {
             Entries::Tree(tree) => tree.insert(key, value),
@@ -116,7 +117,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// Takes a key out. Answers with its value.
+    /// Removes a key and returns its value.
     pub(super) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
@@ -133,7 +134,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// Drops the entries for which `stays` is false.
+    /// Keeps only the entries for which `stays` returns `true`.
     pub(super) fn retain(&mut self, mut stays: impl FnMut(&K, &V) -> bool) {
         match &mut self.0 {
             Entries::Tree(tree) => tree.retain(|key, value| stays(key, value)),
@@ -145,7 +146,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// The entries, which are about to become more or fewer.
+    /// Returns the entries for an insertion or removal, first converting a large slice to a tree.
     fn changing(&mut self) -> &mut Entries<K, V> {
         if let Entries::Row(row) = &mut self.0
             && row.len() >= FEW_MAX
@@ -156,7 +157,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         &mut self.0
     }
 
-    /// The entries, in the order of their keys.
+    /// Iterates over the entries in key order.
     pub fn iter(&self) -> Iter<'_, K, V> {
         match &self.0 {
             Entries::Row(row) => Iter::Row(row.iter()),
@@ -164,7 +165,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// The entries, with their values to change.
+    /// Iterates over the entries in key order, with mutable values.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
         let (row, tree) = match &mut self.0 {
             Entries::Row(row) => (Some(row.iter_mut()), None),
@@ -174,12 +175,12 @@ impl<K: Ord, V> SmallMap<K, V> {
         row.chain(tree.into_iter().flatten())
     }
 
-    /// The keys, in their order.
+    /// Iterates over the keys in order.
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> + Clone {
         self.iter().map(|(key, _)| key)
     }
 
-    /// The values, in the order of their keys.
+    /// Iterates over the values in key order.
     pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> + Clone {
         self.iter().map(|(_, value)| value)
     }
@@ -189,11 +190,11 @@ fn place<K: Borrow<Q>, V, Q: Ord + ?Sized>(row: &[(K, V)], key: &Q) -> Result<us
     row.binary_search_by(|(other, _)| other.borrow().cmp(key))
 }
 
-/// The entries of a [`SmallMap`].
+/// An iterator over the entries of a [`SmallMap`].
 pub enum Iter<'a, K, V> {
-    /// Of a row.
+    /// Iterates over the sorted-slice representation.
     Row(slice::Iter<'a, (K, V)>),
-    /// Of a tree.
+    /// Iterates over the tree representation.
     Tree(btree_map::Iter<'a, K, V>),
 }
 
@@ -238,7 +239,7 @@ impl<K, V> ExactSizeIterator for Iter<'_, K, V> {}
 impl<K: Ord + Borrow<Q>, Q: Ord + ?Sized, V> Index<&Q> for SmallMap<K, V> {
     type Output = V;
 
-    /// The value of a key. Panics where it has none.
+    /// Returns the value for `key`. Panics if it is missing.
     fn index(&self, key: &Q) -> &V {
         self.get(key).expect("the key has a value")
     }
@@ -266,7 +267,7 @@ impl<K: Ord, V> IntoIterator for SmallMap<K, V> {
 }
 
 impl<K: Ord, V> FromIterator<(K, V)> for SmallMap<K, V> {
-    /// Of two values of one key, the last counts.
+    /// For duplicate keys, the last value wins.
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let mut entries: Vec<(K, V)> = entries.into_iter().collect();
         if !entries.is_sorted_by(|(a, _), (b, _)| a < b) {
@@ -324,7 +325,7 @@ impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Visitor<'de> for MapVi
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        // The sender tells the size, and may lie.
+        // The size hint comes from the sender and cannot be trusted.
         let mut entries = Vec::with_capacity(map.size_hint().unwrap_or(0).min(FEW_MAX));
         while let Some(entry) = map.next_entry()? {
             entries.push(entry);
@@ -333,18 +334,18 @@ impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Visitor<'de> for MapVi
     }
 }
 
-/// A set that is made at once and stays as it is.
+/// An immutable set, stored as a sorted slice.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct SmallSet<K>(Box<[K]>);
 
 impl<K: Ord> SmallSet<K> {
-    /// Whether there is no element.
+    /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether this is an element.
+    /// Returns whether the set contains `key`.
     pub fn contains<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where
         K: Borrow<Q>,
@@ -352,7 +353,7 @@ impl<K: Ord> SmallSet<K> {
         self.0.binary_search_by(|other| other.borrow().cmp(key)).is_ok()
     }
 
-    /// The elements, in their order.
+    /// Iterates over the elements in order.
     pub fn iter(&self) -> slice::Iter<'_, K> {
         self.0.iter()
     }
@@ -399,7 +400,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Also with so many entries that they stand in a tree.
+        /// Also covers maps large enough to become a tree.
         #[test]
         fn a_small_map_does_what_a_large_one_does(
             at_once in prop::collection::vec((0u8..200, any::<u8>()), 0..150),

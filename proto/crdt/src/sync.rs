@@ -1,24 +1,23 @@
-//! What two replicas say to each other: pushes of what is new, and sessions that repair the rest.
+//! The replication protocol: pushes of new changes, and anti-entropy sessions that repair whatever
+//! was missed.
 //!
-//! A session is symmetric. Each side sends the vector of what it has on disk ([`SyncFrame::Have`])
-//! and the changes that the other side lacks. It ends with the vector that the other side has once
-//! it has merged those changes ([`SyncFrame::Done`]). At last it sends the vector of what it has on
-//! disk after it merged the other's changes ([`SyncFrame::Kept`]).
+//! A session is symmetric. Each side sends its durable version vector ([`SyncFrame::Have`]), then
+//! the changes that the peer lacks, then the vector that the peer may adopt after merging them
+//! ([`SyncFrame::Done`]). Finally it sends its durable vector after merging the peer's changes
+//! ([`SyncFrame::Kept`]).
 //!
-//! Where the two stand on different floors ([`super::floor`]), each first sends its latest cuts
-//! ([`SyncFrame::Cuts`]) and adds those of the other that it can. Where that does not bring them onto
-//! one floor, the side with the lower [`FloorMark`] *returns*: it is sent all that the other holds
-//! ([`SyncFrame::Floor`] tells what the members agreed on), and sends nothing itself. What only it
-//! has goes the other way in the next session.
+//! If the GC watermarks differ ([`super::floor`]), each side first sends its recent GC rounds
+//! ([`SyncFrame::Cuts`]) and applies the peer's as far as it can. If they still differ, the side
+//! with the lower [`FloorMark`] *resyncs*: it receives the peer's full snapshot, including the
+//! watermark ([`SyncFrame::Floor`]), and sends nothing. Its own extra changes are sent in the next
+//! session.
 //!
-//! Where both have seen the same and yet hold something else ([`Have::compares_with`]), some member left
-//! out changes that it should have sent, or a writer gave one number to two changes. Then each tells a
-//! number for each part of the documents ([`SyncFrame::Parts`]), and all changes of the parts that
-//! differ.
+//! If the vectors are equal but the contents differ ([`Have::compares_with`]), a member withheld
+//! changes or a writer equivocated. Each side then sends a fingerprint for each bucket of documents
+//! ([`SyncFrame::Parts`]), followed by all changes in the buckets that differ.
 //!
-//! Pushes are not acknowledged
-//! unless their writer waits for receipts; sessions bring the changes of lost pushes (Demers et
-//! al., "Epidemic Algorithms for Replicated Database Maintenance", 1987: direct mail and
+//! Pushes are not acknowledged unless their writer waits for receipts; sessions recover lost pushes
+//! (Demers et al., "Epidemic Algorithms for Replicated Database Maintenance", 1987: direct mail and
 //! anti-entropy).
 
 #[cfg(test)]
@@ -39,66 +38,69 @@ use super::cuts::Objection;
 use super::floor::{Agreed, Consent, Cut, Floor, FloorMark};
 use super::vector::{Dot, Vector, Writer};
 
-/// How large an encoded frame may be: one change of the largest size, and what wraps it.
+/// Maximum size of an encoded frame: the largest possible change plus framing.
 pub const FRAME_BYTES_MAX: usize = CHANGE_BYTES_MAX + 4096;
 
-/// How many bytes of changes one frame carries, unless a single change is larger.
+/// Maximum bytes of changes per frame, unless a single change is larger.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// How many changes go into one frame. Its receiver merges them without a pause, and syncs its disk once.
+/// Maximum number of changes per frame. The receiver merges them without yielding, with one fsync.
 const CHUNK_CHANGES: usize = 256;
 
-/// To how many of its kept members a node pushes a change, where it does not keep all. Each of them
-/// passes the change on. One is the next member on the ring, so only a lost frame misses a member.
+/// Number of active-view members that a node pushes a change to, if it is not connected to all
+/// members. Each of them forwards the change. One is always the successor on the ring, so a member
+/// is missed only if a frame is lost.
 pub const FANOUT: usize = 5;
 
-/// From how many missing changes on a node is far behind.
+/// Number of missing changes at which a node counts as far behind.
 const MANY: u64 = 1000;
 
-/// By how many changes two nodes may differ, so that these leave most parts the same.
+/// Maximum number of changes by which two nodes may differ while most buckets still match.
 const NEAR_MAX: u64 = super::PARTS as u64 / 8;
 
 /// One frame of an anti-entropy session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SyncFrame {
-    /// The first frame of each side, and once more after the cuts: what it has on disk.
+    /// The sender's durable state. It is the first frame of each side, and is repeated after GC
+    /// rounds are exchanged.
     #[serde(rename = "have")]
     Have(Have),
-    /// A part of how far the sender has seen the writers, where these are too many for one frame: the
-    /// next frame says the rest.
+    /// A fragment of a version vector that is too large for one frame. The following frames carry
+    /// the rest.
     #[serde(rename = "part")]
     Part(Seen),
-    /// The latest cuts of the sender's floor.
+    /// The recent GC rounds of the sender's watermark.
     #[serde(rename = "cuts")]
     Cuts(Vec<Agreed>),
-    /// A number for the changes in each part of the documents ([`Replica::parts`]).
+    /// A fingerprint of each bucket of documents ([`Replica::parts`]).
     ///
     /// [`Replica::parts`]: super::Replica::parts
     #[serde(rename = "parts")]
     Parts(Vec<u64>),
-    /// Changes that the other lacks.
+    /// Changes that the receiver lacks.
     #[serde(rename = "changes")]
     Changes(Vec<ByteBuf>),
-    /// A part of the encoded floor on which the sender stands, for a side that returns.
+    /// A fragment of the sender's encoded GC watermark, for a peer that resyncs.
     #[serde(rename = "floor")]
     Floor(ByteBuf),
-    /// The sender has no more changes. A receiver that has merged them knows everything up to there.
+    /// The sender has sent all its changes. After merging them, the receiver may adopt this vector.
     #[serde(rename = "done")]
     Done(Seen),
-    /// The sender has all of the receiver's changes on disk; the vector is what it has on disk now.
+    /// The sender has stored all of the receiver's changes. Carries the sender's new durable
+    /// vector.
     #[serde(rename = "kept")]
     Kept(Vector),
 }
 
-/// How many writers one frame names at most, and of how many forgotten changes it tells what is left.
+/// Maximum number of vector entries and (below) of signed heads in one frame.
 const WRITERS_EACH: usize = 8192;
 const TALLIES_EACH: usize = 1024;
 
-/// In how many parts a node may tell how far it has seen the writers: enough for a million of them.
+/// Maximum number of fragments of one version vector, enough for a million writers.
 pub const PARTS_MAX: usize = 128;
 
 impl SyncFrame {
-    /// What the frame says of writers.
+    /// Returns the frame's version vector and signed heads, if it has any.
     fn seen(&mut self) -> Option<(&mut Vector, Option<&mut Vec<Tally>>)> {
         match self {
             Self::Have(have) => Some((&mut have.vector, None)),
@@ -110,7 +112,7 @@ impl SyncFrame {
         }
     }
 
-    /// The frames by which this one is sent.
+    /// Splits this frame into fragments that fit the per-frame limits.
     pub fn split(mut self) -> Vec<Self> {
         let mut parts = Vec::new();
         if let Some((vector, mut tallies)) = self.seen() {
@@ -131,7 +133,7 @@ impl SyncFrame {
         parts
     }
 
-    /// The frame with what the parts before it said.
+    /// Reassembles a frame from the fragments that preceded it.
     pub fn with(mut self, parts: Vec<Seen>) -> Self {
         if let (false, Some((vector, mut tallies))) = (parts.is_empty(), self.seen()) {
             let mut entries: Vec<(Writer, u64)> = Vec::new();
@@ -146,74 +148,78 @@ impl SyncFrame {
     }
 }
 
-/// How far a node has seen each writer, and what shows it where no change does that it keeps.
+/// A version vector, with signed heads as proof for the entries that no stored change proves.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
-    /// For each writer that is not closed, up to which number.
+    /// The version vector, excluding closed writers.
     #[serde(rename = "v")]
     pub vector: Vector,
-    /// What is left of latest changes that were forgotten.
+    /// Signed heads of the writers whose latest change was evicted.
     #[serde(rename = "t", default, skip_serializing_if = "Vec::is_empty")]
     pub tallies: Vec<Tally>,
 }
 
 impl Seen {
-    /// Whether it is no longer than a part may be.
+    /// Returns whether this is within the size limits of one fragment.
     pub fn is_one_part(&self) -> bool {
         self.vector.len() <= WRITERS_EACH && self.tallies.len() <= TALLIES_EACH
     }
 }
 
-/// What one side of a session has on disk.
+/// A summary of one side's durable state, which opens a sync session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Have {
-    /// How far it has seen each writer that is not closed.
+    /// The version vector, excluding closed writers.
     #[serde(rename = "v")]
     pub vector: Vector,
-    /// The floor on which it stands.
+    /// The version of the GC watermark.
     #[serde(rename = "f")]
     pub floor: FloorMark,
-    /// A number for all changes that are not wholly superseded ([`Replica::contents`]).
+    /// A fingerprint of all changes that are not fully superseded ([`Replica::contents`]).
     ///
     /// [`Replica::contents`]: super::Replica::contents
     #[serde(rename = "c")]
     pub contents: u64,
-    /// Drawn at random for this session.
+    /// A random value for this session.
     #[serde(rename = "s", default)]
     pub salt: u64,
 }
 
 impl Have {
-    /// Whether the two sides compare what they hold, part by part. They do where both have seen the
-    /// same and hold something else; and else about every eighth time. So no member can keep others from
-    /// it by writing all the time, nor by two changes under one number for which [`Have::contents`] is
-    /// the same.
+    /// Returns whether the two sides should compare bucket fingerprints.
+    ///
+    /// They do if the vectors are equal but the contents differ, and otherwise in about one session
+    /// out of eight. So a member cannot prevent the comparison by writing constantly, or by
+    /// equivocating with changes whose [`Have::contents`] collide.
     pub fn compares_with(&self, other: &Self) -> bool {
         let (is_same, differs) = (self.vector == other.vector, self.contents != other.contents);
         is_same && differs || self.salt_with(other).is_multiple_of(8)
     }
 
-    /// Whether this side lacks [many](MANY) changes that the other side has seen.
+    /// Returns whether this side lacks [many](MANY) changes that `other` has seen.
     pub fn is_far_behind(&self, other: &Self) -> bool {
         self.lacking(other) >= MANY
     }
 
-    /// How many changes this side lacks that the other side has seen.
+    /// Returns the number of changes that `other` has seen and this side has not.
     fn lacking(&self, other: &Self) -> u64 {
         let lacking =
             other.vector.iter().map(|(writer, seq)| seq.saturating_sub(self.vector.seen(writer)));
         lacking.fold(0, u64::saturating_add)
     }
 
-    /// Whether this side sends the changes of the parts that differ. Each change that is still on its way makes
-    /// a part differ. With hundreds of them it would send most of the store, so it seldom does then. It cannot be
-    /// never: a member can keep two others apart for good.
+    /// Returns whether this side should send the changes in differing buckets.
+    ///
+    /// Each change in transit makes a bucket differ, so with hundreds of them most of the store
+    /// would be sent. In that case repairs happen only rarely. They must still happen, because a
+    /// member could keep two others diverged forever.
     pub fn repairs_parts(&self, other: &Self) -> bool {
         let is_near = self.lacking(other).max(other.lacking(self)) <= NEAR_MAX;
         is_near || self.salt_with(other).is_multiple_of(64)
     }
 
-    /// The salt of the numbers that the two sides compare ([`Replica::parts`]). Nobody else knows it.
+    /// Returns the salt for this session's bucket fingerprints ([`Replica::parts`]), known only to
+    /// the two sides.
     ///
     /// [`Replica::parts`]: super::Replica::parts
     pub fn salt_with(&self, other: &Self) -> u64 {
@@ -230,45 +236,45 @@ pub enum PushFrame {
         /// The changes.
         #[serde(rename = "c")]
         changes: Vec<ByteBuf>,
-        /// Whether a node that sees one of them for the first time passes it on.
+        /// Whether the receiver should forward the changes that are new to it.
         #[serde(rename = "r", default)]
         relay: bool,
         /// Whether their writer waits for receipts.
         #[serde(rename = "a", default)]
         receipt: bool,
-        /// The id of the floor on which the sender stands.
+        /// The ID of the sender's GC watermark.
         #[serde(rename = "f", default)]
         floor: u64,
     },
-    /// These changes of yours are on my disk.
+    /// Confirms that the sender has durably stored these changes of the receiver.
     #[serde(rename = "receipt")]
     Receipt(Vec<Dot>),
 }
 
-/// What a member asks the others about a cut.
+/// A request from the member that coordinates a GC round.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CutQuestion {
-    /// Do you agree to it?
+    /// Asks the member to acknowledge a proposal.
     #[serde(rename = "agree")]
     Agree(Cut),
-    /// All members have agreed to it: add it.
+    /// Asks the member to apply a round that all members have acknowledged.
     #[serde(rename = "add")]
     Add(Agreed),
-    /// Do you stand on the floor of that id, or on one that rests on it?
+    /// Asks whether the member's watermark has this ID or descends from it.
     #[serde(rename = "stand")]
     Stand(u64),
 }
 
-/// The answer to a [`CutQuestion`].
+/// The response to a [`CutQuestion`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CutAnswer {
-    /// Yes, or done.
+    /// The request succeeded, or the answer is yes.
     #[serde(rename = "yes")]
     Yes,
-    /// This member agrees to the cut, with its signature.
+    /// The member's signed acknowledgement of the proposal.
     #[serde(rename = "agreed")]
     Agreed(Consent),
-    /// No. For [`CutQuestion::Add`] this means that the member has to return.
+    /// A rejection. For [`CutQuestion::Add`], it means that the member must resync.
     #[serde(rename = "no")]
     No(Objection),
 }
@@ -276,7 +282,7 @@ pub enum CutAnswer {
 macro_rules! frame {
     ($name:ty $(, $with_changes:pat => $changes:ident)?) => {
         impl $name {
-            /// The binary form.
+            /// Encodes the frame.
             pub fn encode(&self) -> Vec<u8> {
                 $(if let $with_changes = self {
                     return with_changes(self, $changes);
@@ -284,10 +290,10 @@ macro_rules! frame {
                 codec::encode(self)
             }
 
-            /// Reads the binary form.
+            /// Decodes a frame.
             ///
             /// # Errors
-            /// [`DecodeError`], for bytes of any content.
+            /// [`DecodeError`] if the bytes are malformed.
             pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
                 codec::decode(bytes, FRAME_BYTES_MAX)
             }
@@ -300,9 +306,9 @@ frame!(PushFrame, Self::Changes { changes, .. } => changes);
 frame!(CutQuestion);
 frame!(CutAnswer);
 
-/// Encodes a frame that carries these changes, into a buffer that need not grow.
+/// Encodes a frame that carries `changes` into a preallocated buffer.
 fn with_changes(frame: &impl Serialize, changes: &[ByteBuf]) -> Vec<u8> {
-    // What stands before each change, and around all of them.
+    // Encoding overhead per change and per frame.
     let (each, around) = (5, 64);
     let size: usize = changes.iter().map(|change| each + change.len()).sum();
     let mut bytes = Vec::with_capacity(around + size);
@@ -310,13 +316,13 @@ fn with_changes(frame: &impl Serialize, changes: &[ByteBuf]) -> Vec<u8> {
     bytes
 }
 
-/// Splits an encoded floor into parts that each fit into one frame.
+/// Encodes a GC watermark and splits it into fragments that each fit in one frame.
 pub fn floor_parts(floor: &Floor) -> Vec<ByteBuf> {
     let bytes = floor.encode();
     bytes.chunks(FRAME_BYTES_MAX / 2).map(|part| ByteBuf::from(part.to_vec())).collect()
 }
 
-/// Splits changes into lists that each fit into one frame, in their order.
+/// Encodes changes in order, in groups that each fit in one frame.
 pub fn chunks(changes: &[SignedChange]) -> impl Iterator<Item = Vec<ByteBuf>> {
     let mut rest = changes;
     std::iter::from_fn(move || {
@@ -333,18 +339,19 @@ pub fn chunks(changes: &[SignedChange]) -> impl Iterator<Item = Vec<ByteBuf>> {
     })
 }
 
-/// Reads and verifies the changes of a frame. All or none.
+/// Decodes and verifies all changes of a frame.
 ///
 /// # Errors
-/// [`ChangeError`]: the sender is broken or lies, and nothing of the frame is taken.
+/// [`ChangeError`] if any change is invalid. The sender is faulty or malicious, and the whole frame
+/// is discarded.
 pub fn verified(changes: Vec<ByteBuf>) -> Result<Vec<SignedChange>, ChangeError> {
     verified_after(&changes, &mut Checked::default())
 }
 
-/// As [`verified`], where other frames were checked before: they may have had the same signatures.
+/// Like [`verified`], with a signature cache that is shared between frames.
 ///
 /// # Errors
-/// As [`verified`].
+/// See [`verified`].
 pub fn verified_after(
     changes: &[ByteBuf],
     checked: &mut Checked,
@@ -352,7 +359,7 @@ pub fn verified_after(
     changes.iter().map(|bytes| SignedChange::verify_next(bytes, checked)).collect()
 }
 
-/// The members to which a node pushes a change, and whether they are to pass it on.
+/// Returns the members to push a change to, and whether they should forward it.
 pub fn targets(others: &[NodeId], kept: &Kept, rng: &mut impl Rng) -> (Vec<NodeId>, bool) {
     match (kept.is_partial, kept.next) {
         (false, _) => (others.to_vec(), false),

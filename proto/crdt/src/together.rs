@@ -1,5 +1,5 @@
-//! What is written together is told together; and a write supersedes what it saw, whatever the
-//! clocks said.
+//! Tests that the changes of one commit are notified together, and that a write supersedes what it
+//! saw regardless of clocks.
 
 use peerage_types::time::Hlc;
 use serde_json::json;
@@ -15,7 +15,7 @@ fn edits(paths: &[&str], value: u8) -> Vec<(Path, Edit)> {
     paths.iter().map(|path| (at(path), set(0, value))).collect()
 }
 
-/// Writes as one commit, and stores it.
+/// Writes `edits` as one commit and stores it.
 fn write_all(
     node: &mut Replica,
     edits: Vec<(Path, Edit)>,
@@ -137,8 +137,8 @@ fn a_proof_is_told_at_once_and_once() {
     }
 }
 
-/// `If-Match` compared only the newest stamp. A concurrent edit with an earlier stamp, merged
-/// meanwhile, did not change that stamp, so a write overlooked it.
+/// A concurrent edit with an earlier stamp leaves the newest stamp unchanged, but `If-Match` must
+/// still detect it.
 #[test]
 fn a_concurrent_edit_that_was_merged_meanwhile_changes_the_tag() {
     let (mut here, mut there) = (replica(0), replica(1));
@@ -155,8 +155,8 @@ fn a_concurrent_edit_that_was_merged_meanwhile_changes_the_tag() {
     assert_eq!(there.document(&path()).unwrap().tag(), here.document(&path()).unwrap().tag());
 }
 
-/// A write with a stamp that is not later than what the write saw. No node of this version makes
-/// one; a node that receives one goes by the changes that it names as seen.
+/// Re-signs a change with a time no later than the changes that it saw. This version never writes
+/// such a change, but a receiver must follow its causal context.
 fn behind(change: &SignedChange, at: u64, by: &Keypair) -> SignedChange {
     SignedChange::sign(Change { at: Hlc::at(at), ..Change::clone(change) }, by)
 }

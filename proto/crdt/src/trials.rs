@@ -1,4 +1,4 @@
-//! The trials of a replica, and when each is over.
+//! Expiry of a replica's trials (confirmed commits).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,20 +7,21 @@ use peerage_types::time::Now;
 
 use super::{Dot, Outputs, Path, Replica, SignedChange};
 
-/// The clock may be set while a trial lasts, so it is looked at this often.
+/// Interval for rechecking the wall clock, which may be stepped while a trial is pending.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// The trials that are not over.
+/// The deadlines of the pending trials.
 #[derive(Debug, Default)]
 pub(super) struct Ends {
-    /// Where they are, by the time at which they end (milliseconds since 1970).
+    /// The document of each trial, keyed by its deadline (milliseconds since the Unix epoch) and
+    /// dot.
     ends: BTreeMap<(u64, Dot), Path>,
-    /// When to look at the clock again (monotonic).
+    /// The monotonic time of the next clock check.
     due: Option<Duration>,
 }
 
 impl Ends {
-    /// Takes note of a change, if it is a trial.
+    /// Tracks the deadline of `change` if it is a trial.
     pub(super) fn note(&mut self, change: &SignedChange, now: Now) {
         if let Some(trial) = &change.trial {
             self.ends.insert((trial.until_ms, change.dot), change.path.clone());
@@ -28,14 +29,14 @@ impl Ends {
         }
     }
 
-    /// A change is not kept any more.
+    /// Stops tracking an evicted change.
     pub(super) fn forget(&mut self, change: &SignedChange) {
         if let Some(trial) = &change.trial {
             self.ends.remove(&(trial.until_ms, change.dot));
         }
     }
 
-    /// Whether a trial is over.
+    /// Returns whether any trial has reached its deadline.
     pub(super) fn is_due(&self, now: Now) -> bool {
         self.ends.first_key_value().is_some_and(|((until_ms, _), _)| *until_ms <= now.wall_ms)
     }
@@ -50,13 +51,14 @@ impl Ends {
 }
 
 impl Replica {
-    /// When [`end_trials`](Self::end_trials) is to be called next (monotonic); none where nothing is tried.
+    /// Returns the monotonic time at which to call [`end_trials`](Self::end_trials), or `None` if
+    /// no trial is pending.
     pub fn trials_due(&self) -> Option<Duration> {
         self.trials.due
     }
 
-    /// Ends the trials that are over by this node's clock, and tells them: their fields show again what
-    /// they held before.
+    /// Expires the trials that are due by this node's clock, which restores their fields' previous
+    /// values, and reports them in the outputs.
     pub fn end_trials(&mut self, now: Now) -> Outputs {
         let mut outputs = Outputs::default();
         while self.trials.is_due(now) {
@@ -117,7 +119,7 @@ mod tests {
         );
         assert_eq!((other.trials_due(), other.conflicts().count()), (None, 0));
 
-        // A node that comes later, or reads its disk, shows the same.
+        // A node that receives the trial late, or reloads from disk, reaches the same state.
         let mut late = replica(2);
         let _ = late.merge(trial.clone(), false, now(70_000));
         let (limits, seen) = (Limits::default(), Vector::default());
@@ -163,7 +165,7 @@ mod tests {
         assert!(!node.document(&path()).unwrap().exists());
         let _ = node.end_trials(now(95_000));
         assert_eq!(value(&node), Some(json!(1)));
-        // What was not there before goes away again.
+        // A field that a trial created is unset again.
         let new = Edit { until_ms: Some(99_000), ..set(1, 7) };
         write(&mut node, new, 96_000);
         assert!(node.document(&path()).unwrap().value("b").is_some());
@@ -173,7 +175,7 @@ mod tests {
         assert_eq!(fields, [field(0)].into());
     }
 
-    /// A write that did not know of a trial stands beside it, and stays when the trial is over.
+    /// A write that is concurrent with a trial is its sibling, and wins once the trial expires.
     #[test]
     fn a_trial_that_is_over_is_in_no_conflict() {
         let (mut a, mut b) = (replica(0), replica(1));
@@ -190,8 +192,8 @@ mod tests {
         }
     }
 
-    /// A trial took a field away. What was there before was on no disk any more but in the trial, which
-    /// counted as a mark that something is gone.
+    /// A trial that unsets a field may hold the only copy of the previous value, so it must count
+    /// as live and not as a tombstone.
     #[test]
     fn what_a_trial_gives_back_is_not_forgotten_with_the_history() {
         let mut node = replica(0);
@@ -207,7 +209,7 @@ mod tests {
         assert_eq!(value(&node), Some(json!(1)));
     }
 
-    /// The second trial had seen the first one and a write that the first one did not know of.
+    /// The second trial has seen both the first trial and a write that is concurrent with it.
     #[test]
     fn a_trial_upon_a_conflict_returns_to_the_write_that_stays() {
         let (mut a, mut b) = (replica(0), replica(1));
@@ -252,7 +254,8 @@ mod tests {
         }
     }
 
-    /// A trial upon what a taken over node wrote ended, and its value showed again.
+    /// When a trial expires and restores a value that a compromised node wrote, undo must still
+    /// attribute the value to that node.
     #[test]
     fn what_a_trial_returned_to_is_still_the_deed_of_its_writer() {
         let (mut good, mut bad) = (replica(0), replica(1));
@@ -267,7 +270,8 @@ mod tests {
         assert_eq!(undoing.set, [(field(0), json!(1))].into());
     }
 
-    /// The removal was forgotten by a cut, though a trial that did not know of it still held a value.
+    /// GC must not drop a removal while a concurrent trial still holds a fallback value that the
+    /// removal hides.
     #[test]
     fn a_removal_is_kept_while_an_ended_trial_did_not_know_of_it() {
         let (mut a, mut b) = (replica(0), replica(1));

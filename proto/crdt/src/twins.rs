@@ -1,6 +1,9 @@
-//! Twins: two different changes to which their writer gave one number. No unaltered agent does so. All nodes
-//! keep the same one of them, whichever they met first. What the other one said of members stays in force, and the
-//! proof against the writer reaches all nodes (see `change/testimony.rs`).
+//! Equivocation: a writer signs two different changes with the same dot, which an unmodified agent
+//! never does.
+//!
+//! All nodes keep the same one of the two, whichever arrived first. What the dropped change wrote
+//! to terminal fields of member records stays in effect, and the proof against the writer reaches
+//! all nodes (see `change/equivocation_proof.rs`).
 
 use std::collections::BTreeMap;
 
@@ -13,14 +16,15 @@ use super::document::is_terminal;
 use super::{Dot, Edit, Outputs, Path, Replica, SignedChange, Writer, known};
 
 impl Replica {
-    /// The hash of a change, if it is kept, or what is left of it.
+    /// Returns the hash of a change, from the stored change or from its signed head.
     pub(super) fn hash_of(&self, dot: &Dot) -> Option<ChangeHash> {
         let tally = || self.tallies.get(&dot.writer).filter(|tally| tally.dot == *dot);
         self.change(dot).map(|change| change.hash()).or_else(|| Some(tally()?.hash()))
     }
 
-    /// Notes where a change does not fit those of its writer that are beside it: then the writer gave one
-    /// number to two changes, and other nodes hold the other one. Also notes where it proves that of a member.
+    /// Flags the writer as an equivocator if `change` breaks the hash chain with its neighbours,
+    /// which means that other nodes have a different change with one of these dots. Also records
+    /// any equivocation proof that the change carries.
     pub(super) fn look_beside(&mut self, change: &SignedChange) {
         if let Some((proof, _)) = change.twins() {
             self.twice.entry(proof.dot.writer.node).or_insert(proof.dot.seq);
@@ -35,8 +39,8 @@ impl Replica {
         }
     }
 
-    /// A writer gave one number to two changes. Whichever of them a node has met first, all keep the
-    /// one with the lower mark.
+    /// Resolves two changes with the same dot. All nodes keep the one with the lower fingerprint,
+    /// whichever arrived first.
     pub(super) fn settle_twins(
         &mut self,
         held: SignedChange,
@@ -44,7 +48,7 @@ impl Replica {
         now: Now,
     ) -> Outputs {
         self.twice.entry(held.dot.writer.node).or_insert(held.dot.seq);
-        // The held change may be one that this process has just written.
+        // The stored change may be a local one that is not signed yet.
         self.sign();
         self.give_up_writer(&held);
         let record = Path::of_member(&held.dot.writer.node);
@@ -57,7 +61,7 @@ impl Replica {
             self.look_at(&held.path);
             outputs = self.accept(change, false, now);
             outputs.testimony.extend(restated(&held).map(|edit| (held.path.clone(), edit)));
-            // Views are read anew only for the records that are told.
+            // Views are rebuilt only for records that are notified.
             outputs.notify.extend(Some(held).filter(|held| held.path.is_reserved()));
         }
         outputs.testimony.extend(proof);
@@ -65,7 +69,7 @@ impl Replica {
         outputs
     }
 
-    /// Whether no node has written this testimony yet. One proof against a member is enough.
+    /// Returns whether no node has written this evidence yet. One proof per equivocator is enough.
     pub(super) fn lacks_testimony(&self, path: &Path, edit: &Edit) -> bool {
         let Some(document) = self.document(path) else { return true };
         !edit.set.iter().all(|(field, value)| {
@@ -74,13 +78,13 @@ impl Replica {
         })
     }
 
-    /// The nodes that gave one number to two changes, each with such a number. No unaltered agent does
-    /// so.
+    /// Returns the nodes that equivocated, each with a sequence number that it used for two
+    /// changes. An unmodified agent never does this.
     pub fn signed_twice(&self) -> &BTreeMap<NodeId, u64> {
         &self.twice
     }
 
-    /// Makes the document of a change anew, as if the change had never been merged.
+    /// Rebuilds the document of `change` as if that change had never been merged.
     fn take_out(&mut self, change: &SignedChange) {
         let Some(document) = self.documents.remove(&change.path) else { return };
         let floor = self.floor.clone();
@@ -101,7 +105,8 @@ impl Replica {
     }
 }
 
-/// The edit that keeps in force what a change said in terminal fields of a member's record, if anything.
+/// Returns an edit that preserves what a dropped change wrote to terminal fields of a member
+/// record, if it wrote any.
 fn restated(dropped: &SignedChange) -> Option<Edit> {
     if dropped.is_testimony() {
         return Some(Edit { set: dropped.set.clone().into_iter().collect(), ..Edit::default() });

@@ -1,9 +1,9 @@
-//! Version vectors (Parker et al., 1983): for each writer, the number up to which its changes were
-//! seen.
+//! Version vectors (Parker et al., 1983): for each writer, the sequence number up to which its
+//! changes were seen.
 //!
-//! A writer is a node *and* an incarnation that it draws at random at a process's first write. A
-//! host whose disk is rolled back writes under a new incarnation, so it can never reuse a sequence
-//! number that others have seen under the old one.
+//! A writer is a node *and* an incarnation, which is chosen at random on a process's first write. A
+//! host whose disk is rolled back writes under a new incarnation, so it never reuses a sequence
+//! number that others have already seen.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -17,23 +17,23 @@ use serde::{Deserialize, Serialize};
 use super::recent::Recent;
 use super::small_map::{Iter, SmallMap};
 
-/// The highest sequence number that a node accepts. A writer that makes a million changes a second
-/// needs two thousand years to reach it, and `SEQ_MAX + 1` does not overflow.
+/// The highest accepted sequence number. At a million changes per second it takes two thousand
+/// years to reach, and `SEQ_MAX + 1` does not overflow.
 pub(super) const SEQ_MAX: u64 = 1 << 56;
 
-/// One process that writes as a node. It numbers its changes from 1, without gaps.
+/// One process that writes on behalf of a node. It numbers its changes from 1, without gaps.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Writer {
-    /// The node, whose key signs.
+    /// The node whose key signs the changes.
     #[serde(rename = "n")]
     pub node: NodeId,
-    /// Random, new with every process that writes. See [`Writer::tagged_incarnation`].
+    /// A random ID for each process that writes. See [`Writer::tagged_incarnation`].
     #[serde(rename = "i")]
     pub incarnation: u64,
 }
 
 thread_local! {
-    /// A mark takes a hash, and one merge asks several times for that of the same writer.
+    /// Cache of writer fingerprints, because one merge needs the same hash several times.
     static MARKS: RefCell<Recent<(Writer, u64)>> = const { RefCell::new(Recent::new()) };
 }
 
@@ -54,8 +54,8 @@ impl Writer {
         self.incarnation & VERSION_MASK != VERSION_TAG
     }
 
-    /// Eight bytes that stand for the writer where it writes no more. No other writer can be made
-    /// to have the same ones.
+    /// Returns the 64-bit hash that identifies this writer once it is closed. It is infeasible to
+    /// construct another writer with the same hash.
     pub(super) fn mark(&self) -> u64 {
         let new = || Ok::<_, Infallible>((*self, u64::from_be_bytes(hash(self))));
         let Ok((_, mark)) =
@@ -70,20 +70,20 @@ impl fmt::Debug for Writer {
     }
 }
 
-/// The key of one change: its writer, and its number among that writer's changes.
+/// The unique ID of a change: its writer and sequence number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Dot {
-    /// Who wrote it.
+    /// The writer of the change.
     #[serde(rename = "w")]
     pub writer: Writer,
-    /// Which of the writer's changes, from 1.
+    /// The sequence number within that writer, starting at 1.
     #[serde(rename = "q")]
     pub seq: u64,
 }
 
 impl Dot {
-    /// Whether a node that saw this change also saw `other`: both have one writer, and `other` is
-    /// not later.
+    /// Returns whether seeing this change implies having seen `other`: both have the same writer,
+    /// and `other` is not later.
     pub(super) fn stands_for(&self, other: &Self) -> bool {
         self.writer == other.writer && self.seq >= other.seq
     }
@@ -95,29 +95,29 @@ impl fmt::Debug for Dot {
     }
 }
 
-/// For each writer, the sequence number up to which all of its changes were seen.
+/// A version vector: for each writer, the sequence number up to which all of its changes were seen.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<(Writer, u64)>", into = "Vec<(Writer, u64)>")]
 pub struct Vector(SmallMap<Writer, u64>);
 
 impl Vector {
-    /// The number up to which all changes of a writer were seen; 0 for none.
+    /// Returns the sequence number up to which all of a writer's changes were seen, or 0 for an
+    /// unknown writer.
     pub fn seen(&self, writer: &Writer) -> u64 {
         self.0.get(writer).copied().unwrap_or(0)
     }
 
-    /// Whether the change was seen, or is known to be superseded by a change that was seen.
+    /// Returns whether the change was seen, or is known to be superseded by one that was.
     pub fn covers(&self, dot: &Dot) -> bool {
         dot.seq <= self.seen(&dot.writer)
     }
 
-    /// Whether everything that `other` covers is covered.
+    /// Returns whether this vector covers everything that `other` covers.
     pub fn dominates(&self, other: &Self) -> bool {
         other.0.iter().all(|(writer, seq)| self.seen(writer) >= *seq)
     }
 
-    /// Notes that all of a writer's changes up to `seq` were seen. Never lowers; answers whether
-    /// it raised.
+    /// Raises a writer's entry to `seq` if it is lower. Returns whether the entry changed.
     pub fn raise(&mut self, writer: Writer, seq: u64) -> bool {
         if seq <= self.seen(&writer) {
             return false;
@@ -126,46 +126,45 @@ impl Vector {
         true
     }
 
-    /// Drops the writers for which `stays` is false.
+    /// Keeps only the entries for which `stays` returns `true`.
     pub(super) fn retain(&mut self, mut stays: impl FnMut(&Writer, u64) -> bool) {
         self.0.retain(|writer, seq| stays(writer, *seq));
     }
 
-    /// Whether no writer was seen.
+    /// Returns whether the vector has no entries.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// How many writers were seen.
+    /// Returns the number of writers.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// The writers and how far each was seen, in the order of the writers.
+    /// Iterates over the entries, ordered by writer.
     pub fn iter(&self) -> Iter<'_, Writer, u64> {
         self.0.iter()
     }
 
-    /// Sixteen hex digits that are the same for the same vector: what two nodes compare to see
-    /// whether they hold the same.
+    /// Returns a hash of the vector as 16 hex digits, for comparison between nodes.
     pub fn digest(&self) -> String {
         digest(self)
     }
 }
 
-/// Sixteen hex digits of the hash of a value's binary form.
+/// Returns [`hash`] of a value as 16 hex digits.
 pub(super) fn digest<T: Serialize>(value: &T) -> String {
     data_encoding::HEXLOWER.encode(&hash(value))
 }
 
-/// The first eight bytes of the SHA-256 of a value's binary form.
+/// Returns the first eight bytes of the SHA-256 of a value's encoding.
 pub(super) fn hash<T: Serialize>(value: &T) -> [u8; 8] {
     *sha256(&[&codec::encode(value)]).first_chunk().expect("a SHA-256 has 32 bytes")
 }
 
 impl From<Vec<(Writer, u64)>> for Vector {
-    /// Takes the highest number where a writer is named twice, and drops zeros and numbers that no
-    /// writer reaches.
+    /// Keeps the highest number for a duplicate writer, and drops zeros and numbers above
+    /// `SEQ_MAX`.
     fn from(entries: Vec<(Writer, u64)>) -> Self {
         let mut vector = Self::default();
         for (writer, seq) in entries.into_iter().filter(|(_, seq)| *seq <= SEQ_MAX) {

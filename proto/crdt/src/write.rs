@@ -1,5 +1,5 @@
-//! Writing: this node checks the edits that a caller asks for against every bound, makes them the
-//! changes of one commit, and signs these.
+//! The local write path: validates a caller's edits against all limits, turns them into the changes
+//! of one commit, and signs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,38 +21,38 @@ use super::small_map::SmallMap;
 use super::vector::{Dot, Writer};
 use super::{DOCUMENT_BYTES_MAX, FIELDS_MAX, Outputs, Replica, known};
 
-/// The tag that stands for a document that is not there.
+/// The tag of a document that does not exist.
 const NOTHING: &str = "nothing";
 
-/// What someone asks to be written to one document.
+/// A requested modification of one document.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Edit {
     /// Fields to set.
     pub set: BTreeMap<Field, Value>,
-    /// Fields to take away.
+    /// Fields to delete.
     pub unset: BTreeSet<Field>,
-    /// Whether to remove the whole document; then the other two are empty.
+    /// Whether to remove the whole document. If so, `set` and `unset` are empty.
     pub remove: bool,
-    /// Where set, the write is refused unless this is the document's tag ([`Document::tag`]).
+    /// If set, the write is rejected unless this matches the document's current tag
+    /// ([`Document::tag`]).
     pub if_tag: Option<String>,
-    /// Where set, the fields hold again what they held before from this time on (milliseconds since
-    /// 1970), unless somebody writes them until then.
+    /// If set, the write is a trial: its fields revert at this time (milliseconds since the Unix
+    /// epoch) unless they are written again before.
     pub until_ms: Option<u64>,
 }
 
 impl Edit {
-    /// Whether it asks for nothing.
     fn is_empty(&self) -> bool {
         self.set.is_empty() && self.unset.is_empty() && !self.remove
     }
 }
 
-/// What became of a write to one document.
+/// The result of a write to one document.
 #[derive(Debug)]
 pub struct Written {
     /// The document.
     pub path: Path,
-    /// The change; `None` where the document said all of it already.
+    /// The new change; `None` if the write was a no-op.
     pub change: Option<SignedChange>,
     /// The stamp of the document's latest change after the write.
     pub stamp: Option<Stamp>,
@@ -60,13 +60,13 @@ pub struct Written {
     pub tag: String,
 }
 
-/// Why a write was refused. Nothing was changed.
+/// The reason that a write was rejected. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// There is nothing of that name to take away.
+    /// The document to remove or edit does not exist.
     #[error("there is no document {0}")]
     NoDocument(Path),
-    /// There is no such field to take away.
+    /// The field to delete does not exist.
     #[error("the document {path} has no field {field}")]
     NoField {
         /// The document.
@@ -74,45 +74,45 @@ pub enum WriteError {
         /// The field.
         field: Field,
     },
-    /// Someone wrote since the caller looked, or a write came from elsewhere.
+    /// The document has changed, locally or remotely, since the caller read it.
     #[error("{path} has changed: it is at {found}, not at {expected}")]
     Changed {
         /// The document.
         path: Path,
         /// The tag that the caller saw.
         expected: String,
-        /// The document's tag; `nothing` where there is no document.
+        /// The document's current tag, or `nothing` if it does not exist.
         found: String,
     },
-    /// One commit is to write one document twice.
+    /// The commit writes the same document twice.
     #[error("{0} is to be written twice at once")]
     Twice(Path),
-    /// Too large, too many or too deep.
+    /// A limit on size, count or nesting depth is exceeded.
     #[error("{of}: {what} would be {size}; {bound} is the most")]
     Bound {
-        /// The document, or how many are written together.
+        /// The document's path, or a description of the commit.
         of: String,
-        /// What is bounded.
+        /// The quantity that is limited.
         what: &'static str,
-        /// What it would be.
+        /// Its value after the write.
         size: usize,
-        /// What it may be.
+        /// The limit.
         bound: usize,
     },
-    /// The other nodes would not take the change.
+    /// Peers would reject the change as invalid.
     #[error("{path}: the change would say {why}")]
     Unfit {
         /// The document.
         path: Path,
-        /// What is wrong with it.
+        /// The validation error.
         why: ChangeError,
     },
-    /// The live changes leave no room for the write.
+    /// The write would exceed the quota.
     #[error("{0}")]
     Full(Box<Full>),
 }
 
-/// The place of a change among those of its writer.
+/// The position of a change in its writer's hash chain and commit.
 struct Link {
     dot: Dot,
     before: Option<ChangeHash>,
@@ -120,11 +120,11 @@ struct Link {
 }
 
 impl Replica {
-    /// Writes to one document as this node. `incarnation` is drawn at random by the caller and
-    /// used if this is the process's first write.
+    /// Writes to one document as the local node. `incarnation` must be random, and is used if this
+    /// process needs a new writer, as on its first write.
     ///
     /// # Errors
-    /// [`WriteError`], and nothing changed.
+    /// [`WriteError`] if the write is rejected. Nothing is changed.
     pub fn write(
         &mut self,
         path: &Path,
@@ -138,11 +138,11 @@ impl Replica {
         Ok((written.pop().expect("one edit, one answer"), outputs))
     }
 
-    /// Writes to several documents as this node, as one commit: all of it or nothing. Answers for
-    /// each document, in the order of the edits. `incarnation` as for [`write`](Self::write).
+    /// Atomically writes to several documents as the local node. Returns one result per edit, in
+    /// order. See [`write`](Self::write) for `incarnation`.
     ///
     /// # Errors
-    /// [`WriteError`], for the first bound or condition that fails; nothing changed.
+    /// [`WriteError`] for the first limit or precondition that fails. Nothing is changed.
     pub fn write_all(
         &mut self,
         edits: Vec<(Path, Edit)>,
@@ -155,11 +155,11 @@ impl Replica {
         written
     }
 
-    /// As [`write_all`](Self::write_all), but leaves the changes to [`sign`](Self::sign), which signs
-    /// them together with others.
+    /// Like [`write_all`](Self::write_all), but leaves the changes for [`sign`](Self::sign) to sign
+    /// in a batch.
     ///
     /// # Errors
-    /// Those of [`write_all`](Self::write_all).
+    /// See [`write_all`](Self::write_all).
     pub(super) fn write_unsigned(
         &mut self,
         edits: Vec<(Path, Edit)>,
@@ -193,13 +193,14 @@ impl Replica {
         Ok((written, outputs))
     }
 
-    /// Who writes these edits: the writer of this process, where it can go on.
+    /// Returns the writer to use for `edits`: the current one if it can continue, otherwise
+    /// `fresh`.
     fn writer_of(&self, edits: &[(Path, Edit)], fresh: Writer) -> Writer {
-        // A first write without the version tag must not take it from all later ones.
+        // If the first write lacked the version tag, later writes must still get it.
         let is_usable = |writer: &Writer| fresh.is_legacy() || !writer.is_legacy();
         let Some(writer) = self.writer.filter(is_usable) else { return fresh };
-        // Where a change says that it had seen what this writer has not written, it would stand beside
-        // every later write of this writer. A new writer is named by nobody.
+        // A change that claims to have seen this writer's future changes would remain a sibling of
+        // all its later writes. A new writer escapes that, because nothing references it.
         let doubts = |path: &Path| self.document(path).is_some_and(|d| d.doubts(&writer));
         let latest = Dot { writer, seq: self.vector.seen(&writer) };
         let knows_latest = latest.seq == 0 || self.hash_of(&latest).is_some();
@@ -207,7 +208,7 @@ impl Replica {
         if goes_on { writer } else { fresh }
     }
 
-    /// Signs the changes that were written and not signed yet.
+    /// Signs all local changes that are not signed yet.
     pub(super) fn sign(&mut self) {
         for changes in self.unsigned.chunk_by(|a, b| a.dot.writer == b.dot.writer) {
             sign_all(changes, &self.key);
@@ -215,11 +216,11 @@ impl Replica {
         self.unsigned.clear();
     }
 
-    /// What [`write_all`](Self::write_all) would do now: for each edit its change; none where the document
-    /// says all of it already. The changes are signed by nobody.
+    /// Performs a dry run of [`write_all`](Self::write_all). Returns the unsigned change for each
+    /// edit, or `None` for a no-op.
     ///
     /// # Errors
-    /// Those of [`write_all`](Self::write_all).
+    /// See [`write_all`](Self::write_all).
     pub fn would_write(
         &self,
         edits: Vec<(Path, Edit)>,
@@ -232,8 +233,8 @@ impl Replica {
         Ok(prepared.into_iter().map(|(_, change)| change).collect())
     }
 
-    /// The changes of one commit, checked against every bound; none for an edit that its
-    /// document says already.
+    /// Builds the changes of one commit and checks them against all limits. A no-op edit yields
+    /// `None`.
     fn prepared(
         &self,
         edits: Vec<(Path, Edit)>,
@@ -270,16 +271,18 @@ impl Replica {
         let size = changes().map(|change| change.size_bytes()).sum();
         bounded(together, "the size in bytes", size, COMMIT_BYTES_MAX)?;
         for change in changes() {
-            // What is acknowledged must be taken by all.
+            // An acknowledged write must be acceptable to every peer.
             change.check().map_err(|why| WriteError::Unfit { path: change.path.clone(), why })?;
         }
         self.room_for(changes())?;
         Ok(prepared)
     }
 
-    /// An edit as a change of this node. Its stamp is later than all that the document keeps,
-    /// also where such a change came from a clock far ahead, which the local clock does not follow: so
-    /// history reads in order. Only where no later stamp is left, it is that of the local clock.
+    /// Builds the change for one edit.
+    ///
+    /// Its stamp is later than every stored change of the document, so that history reads in order.
+    /// That includes changes from a clock far ahead, which the local clock does not follow. The
+    /// local time is used if no later stamp is valid.
     fn change_of(
         &self,
         path: &Path,
@@ -319,7 +322,7 @@ impl Replica {
             }
         }
         let (mut based_on, mut removals_seen, mut met) = said;
-        // Others can name changes of this node that it has not written.
+        // Other nodes may reference changes of this writer that do not exist yet.
         let lists = based_on.iter_mut().map(|(_, dots)| dots);
         for dots in lists.chain([&mut removals_seen]).chain(&mut met) {
             if dots.iter().any(|seen| seen.writer == dot.writer && seen.seq >= dot.seq) {
@@ -358,8 +361,7 @@ impl Replica {
         SignedChange::unsigned(change)
     }
 
-    /// The part of an edit that the document does not say already, checked against the bounds of a
-    /// document.
+    /// Strips the no-op parts from an edit, and checks the rest against the document limits.
     fn effective(&self, path: &Path, mut edit: Edit) -> Result<Edit, WriteError> {
         let empty = Document::default();
         let document = self.document(path).unwrap_or(&empty);
@@ -380,19 +382,20 @@ impl Replica {
             });
         }
         if edit.remove && edit.until_ms.is_some() {
-            // A removal is final; a trial takes the fields away.
+            // A removal cannot expire, so a trial unsets the fields instead.
             edit.remove = false;
             edit.unset = document.fields().map(|(field, ..)| field.clone()).collect();
         }
         edit.set.retain(|field, value| !document.says_already(field, Some(value)));
-        // Nothing takes a terminal field away.
+        // Terminal fields cannot be unset.
         edit.unset.retain(|field| !is_terminal(path, field));
         let depth = edit.set.values().map(codec::json_depth).max().unwrap_or(0);
         let of = || path.to_string();
         bounded(of, "the nesting of a value", depth, codec::JSON_DEPTH_MAX)?;
-        // Two sides of a partition can make a document larger together than one write may. So an edit
-        // that does not add to its document is bounded by what it sets alone.
-        // So is an edit of a member's record, or one that ends something: any member could fill that record up.
+        // Writes on both sides of a partition can merge into a document that exceeds the limits. So
+        // for an edit that does not grow its document, only the edit's own size is checked. The
+        // same applies to edits of member records and terminal fields, because any member could
+        // fill such a record.
         let stands_alone =
             is_small_record(path) || edit.set.keys().any(|field| is_terminal(path, field));
         let document = if stands_alone { &empty } else { document };

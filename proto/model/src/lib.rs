@@ -1,5 +1,5 @@
-//! The data that the cluster replicates, and its rules: settings schemas, RBAC, certificates,
-//! guests, notifications, node metadata, and the protocol of the root helper.
+//! The data that the cluster replicates, and its logic: settings schemas, RBAC, certificates,
+//! guests, notifications, node metadata, and the protocol of the privileged helper.
 
 pub mod access;
 pub mod approval;

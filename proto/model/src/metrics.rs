@@ -1,5 +1,5 @@
-//! The metrics of a node in the formats of the servers that collect them: the plaintext protocol of Graphite, the
-//! line protocol of InfluxDB, and OTLP over HTTP in JSON (OpenTelemetry Protocol 1.x, "JSON Protobuf Encoding").
+//! Encodes node metrics for metric servers: the Graphite plaintext protocol, the InfluxDB line
+//! protocol, and OTLP over HTTP in JSON (OpenTelemetry Protocol 1.x, "JSON Protobuf Encoding").
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,22 +13,22 @@ use serde_json::{Value, json};
 /// The section of the settings that holds the targets.
 pub const SECTION: &str = "metrics/";
 
-/// What the headers of IPv6 and UDP take of a packet, in bytes.
+/// Size of the IPv6 and UDP headers, in bytes.
 const HEADER_BYTES: usize = 48;
 
-/// The largest packet for InfluxDB, in bytes, and how long it may take to answer, in seconds.
+/// Maximum packet size for InfluxDB, in bytes, followed by its request timeout, in seconds.
 const INFLUX_MTU: usize = 1500;
 const INFLUX_SECONDS: u64 = 5;
 
-/// The value of OTLP for sums that count from the start of the process.
+/// The OTLP aggregation temporality of sums accumulated since process start.
 const CUMULATIVE: u8 = 2;
 
 /// One value of a metric.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Sample {
-    /// The name of the metric, as Prometheus knows it.
+    /// The Prometheus name of the metric.
     pub name: &'static str,
-    /// Whether it only grows.
+    /// Whether the metric is a monotonic counter.
     pub is_counter: bool,
     /// The name and the value of its label, if it has one.
     pub label: Option<(&'static str, String)>,
@@ -39,42 +39,42 @@ pub struct Sample {
 /// The metrics of one node at one moment.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Report {
-    /// The name of the Data Center.
+    /// The name of the cluster.
     pub datacenter: String,
     /// The name of the node.
     pub node: String,
-    /// When its agent started, in milliseconds since 1970.
+    /// The agent's start time, in milliseconds since 1970.
     pub started_ms: u64,
-    /// The moment, in milliseconds since 1970.
+    /// The sample time, in milliseconds since 1970.
     pub at_ms: u64,
-    /// The values; those of one metric stand together.
+    /// The samples, grouped by metric.
     pub samples: Vec<Sample>,
 }
 
-/// What is sent to a target.
+/// An encoded report, ready to send to a target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Payload {
-    /// Packets of UDP.
+    /// UDP datagrams.
     Datagrams(Vec<String>),
-    /// Text on a connection of TCP.
+    /// Text to send over a TCP connection.
     Stream(String),
     /// An HTTP request.
     Request(WebRequest),
 }
 
-/// When the nodes send to the target of a document below `metrics/`.
+/// The reporting schedule of a target under `metrics/`.
 #[derive(Debug, Clone, Copy, Deserialize)]
 pub struct Schedule {
-    /// How long after one report the next is sent, in seconds.
+    /// Interval between reports, in seconds.
     pub interval: u64,
 }
 
-/// A document below `metrics/`, with its secrets open.
+/// A metric server: a document under `metrics/`, with its secrets decrypted.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Target {
     /// The name or address of the server.
     pub server: String,
-    /// Its port.
+    /// The server's port.
     pub port: u16,
     #[serde(flatten)]
     protocol: Protocol,
@@ -107,7 +107,7 @@ enum Protocol {
 }
 
 impl Target {
-    /// How long it may take to send a report.
+    /// Returns the timeout for sending a report.
     pub fn timeout(&self) -> Duration {
         Duration::from_secs(match self.protocol {
             Protocol::Graphite { timeout, .. } => timeout,
@@ -116,7 +116,7 @@ impl Target {
         })
     }
 
-    /// A report as this target takes it.
+    /// Encodes a report in this target's protocol.
     pub fn payload(&self, report: &Report) -> Payload {
         let at = format!("{}:{}", bracketed(&self.server), self.port);
         match &self.protocol {
@@ -162,7 +162,7 @@ impl Target {
     }
 }
 
-/// Lines of `PREFIX.NODE.METRIC[.LABEL] VALUE SECONDS`.
+/// Renders `PREFIX.NODE.METRIC[.LABEL] VALUE SECONDS` lines.
 fn graphite(report: &Report, prefix: &str) -> impl Iterator<Item = String> {
     let plain = |part: &str| part.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
     report.samples.iter().map(move |Sample { name, label, value, .. }| {
@@ -173,7 +173,7 @@ fn graphite(report: &Report, prefix: &str) -> impl Iterator<Item = String> {
     })
 }
 
-/// Lines of `METRIC,TAGS value=VALUE NANOSECONDS`.
+/// Renders `METRIC,TAGS value=VALUE NANOSECONDS` lines.
 fn influx(report: &Report) -> impl Iterator<Item = String> {
     let tag = |name: &str, value: &str| {
         let value = value.replace(|c: char| c == '\\' || c.is_control(), "_");
@@ -220,7 +220,7 @@ fn nanoseconds(ms: u64) -> String {
     (u128::from(ms) * 1_000_000).to_string()
 }
 
-/// Whole lines, as many in each packet as fit.
+/// Packs whole lines into datagrams that fit the MTU.
 fn packets(lines: impl Iterator<Item = String>, mtu: usize) -> Payload {
     let mut packets: Vec<String> = Vec::new();
     for line in lines {

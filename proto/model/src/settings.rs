@@ -1,8 +1,9 @@
-//! The sections of the settings: which fields their documents have, and what each field may hold.
+//! The settings schema: the sections, the fields of their documents, and the values that each field
+//! accepts.
 //!
-//! One table of fields ([`SECTIONS`]) is the source of all that speaks of them: the check of a write,
-//! the forms of the pages, `peerage settings schema` and the reference in the guide. A document whose
-//! first segment is no section is free: it may hold anything.
+//! A single table ([`SECTIONS`]) drives write validation, the forms of the web UI,
+//! `peerage settings schema` and the reference in the guide. A document outside every section is
+//! free-form and may hold anything.
 
 mod check;
 mod condition;
@@ -29,7 +30,7 @@ pub use schema::json_schema;
 pub use sections::SECTIONS;
 pub use stored::{by_own_schema, for_node, for_programs, for_readers, in_force, is_for, typed};
 
-/// A text in the languages of the pages.
+/// A help text in each language of the web UI.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Help {
     /// In English.
@@ -38,78 +39,77 @@ pub struct Help {
     pub chinese: &'static str,
 }
 
-/// Documents that are of one kind: all below `storage/`, say.
+/// The schema of one kind of document, such as those under `storage/`.
 #[derive(Debug)]
 pub struct Section {
-    /// The beginning of their paths, as `storage` or `acme/accounts`.
+    /// The path prefix of its documents, such as `storage` or `acme/accounts`.
     pub name: &'static str,
-    /// What they are for.
+    /// A description of the section.
     pub help: Help,
-    /// How the last segment of their paths is formed. `None` where there is one document only, whose
-    /// path is the name of the section.
+    /// The format of the last path segment. `None` for a singleton, whose path is the section name.
     pub id: Option<&'static Form>,
-    /// The fields that each of them may have.
+    /// The fields common to all its documents.
     pub fields: &'static [Rule],
-    /// The types, one of which their field `type` names. None where they are all alike.
+    /// The allowed values of the `type` field. Empty if its documents are untyped.
     pub types: &'static [Type],
 }
 
-/// A type of the documents of a section.
+/// A document type within a section.
 #[derive(Debug)]
 pub struct Type {
-    /// What the field `type` says.
+    /// The value of the `type` field.
     pub name: &'static str,
-    /// What it is.
+    /// A description of the type.
     pub help: Help,
     /// Its fields, in groups which several types can share.
     pub fields: &'static [&'static [Rule]],
 }
 
-/// What one field holds.
+/// The schema of one field.
 #[derive(Debug, Clone, Copy)]
 pub struct Rule {
     /// The name of the field.
     pub name: &'static str,
-    /// Which values it takes.
+    /// The values that the field accepts.
     pub kind: Kind,
-    /// Whether a document must have it.
+    /// Whether the field is mandatory.
     pub required: bool,
-    /// Whether it stays as it was when the document came into being.
+    /// Whether the field is immutable after the document is created.
     pub fixed: bool,
-    /// Whether it is a secret.
+    /// Whether the field is a secret.
     pub secret: bool,
-    /// What holds where the field is missing, for people.
+    /// The default value, in human-readable form.
     pub default: Option<&'static str>,
-    /// What it is for.
+    /// A description of the field.
     pub help: Help,
 }
 
-/// Which values a field takes.
+/// The value type of a field.
 #[derive(Debug, Clone, Copy)]
 pub enum Kind {
-    /// A text of this form.
+    /// A string in this format.
     Text(&'static Form),
-    /// One of these words.
+    /// One of these strings.
     Choice(&'static [&'static str]),
     /// `true` or `false`.
     Switch,
-    /// A whole number within these bounds.
+    /// An integer within these inclusive bounds.
     Whole(i64, i64),
-    /// A list of such values, each at most once.
+    /// A list of such values, without duplicates.
     List(&'static Self),
     /// An object with these fields.
     Group(&'static [Rule]),
-    /// An object whose names are free, with such values.
+    /// A map from arbitrary keys to such values.
     Named(&'static Self),
-    /// The last segment of the path of a document of this section, of one of these types if any are
-    /// named.
+    /// A reference to a document of this section, by its last path segment. If types are listed,
+    /// the document must have one of them.
     Document(&'static str, &'static [&'static str]),
-    /// A node, by its name. It is kept by its id, so that it stays the same node under another name.
+    /// A node, given by name. It is stored by id, so that the reference survives a rename.
     Node,
 }
 
 impl Rule {
-    /// A field that a document may have.
+    /// Creates an optional field.
     const fn new(
         name: &'static str,
         kind: Kind,
@@ -137,19 +137,19 @@ impl Rule {
     }
 }
 
-/// Whether a text can be the tag of a node or of a guest.
+/// Returns whether `text` is a valid tag for a node or guest.
 pub fn is_tag(text: &str) -> bool {
     form::TAG.fits(text)
 }
 
-/// Whether a field is a secret by the section of its document.
+/// Returns whether the schema declares `field` of the document at `path` a secret.
 pub fn is_secret(path: &str, field: &str) -> bool {
     let rule = Section::of(path).and_then(|section| section.rule(field));
     rule.is_some_and(|rule| rule.secret)
 }
 
 impl Section {
-    /// The section to which a path belongs; `None` for a free document.
+    /// Returns the section that `path` belongs to, or `None` for a free-form document.
     pub fn of(path: &str) -> Option<&'static Self> {
         let is_in = |section: &&Self| {
             let rest = path.strip_prefix(section.name);
@@ -158,30 +158,30 @@ impl Section {
         SECTIONS.iter().find(is_in)
     }
 
-    /// The last segment of a path of this section, as far as it has a form to follow.
+    /// Returns the document id in `path`: the part after the section name, if any.
     pub fn id_in<'p>(&self, path: &'p str) -> Option<&'p str> {
         path.strip_prefix(self.name)?.strip_prefix('/')
     }
 
-    /// Whether its documents can name documents of another section.
+    /// Returns whether this section's documents can refer to documents of `other`.
     pub fn names(&self, other: &Self) -> bool {
         let all = self.types.iter().flat_map(|one| one.fields.iter().copied().flatten());
         all.chain(self.fields).any(|rule| references::may_name(&rule.kind, other.name))
     }
 
-    /// The field of this name, of whichever type: two types may bound its values differently, but these
-    /// are of one kind.
+    /// Returns the field with this name in any type. Types may bound its values differently, but
+    /// agree on their kind.
     pub fn rule(&self, name: &str) -> Option<&'static Rule> {
         let all = self.types.iter().flat_map(|one| one.fields.iter().copied().flatten());
         all.chain(self.fields).find(|rule| rule.name == name)
     }
 
-    /// The type of this name.
+    /// Returns the type with this name.
     pub fn of_type(&self, name: &str) -> Option<&'static Type> {
         self.types.iter().find(|one| one.name == name)
     }
 
-    /// The fields of its documents of this type, without `type` itself.
+    /// Returns the fields of documents of this type, excluding `type` itself.
     pub fn rules(
         &self,
         of_type: Option<&'static Type>,
@@ -192,18 +192,18 @@ impl Section {
 }
 
 impl Kind {
-    /// What is meant by a value that somebody typed: `a, b` where a list is expected, and a number
-    /// where a text is.
+    /// Coerces user input to this kind: `a, b` becomes a list if a list is expected, and a number
+    /// becomes a string if a string is.
     pub fn meant(&self, value: Value) -> Value {
         check::meant(self, value)
     }
 
-    /// What a value of this kind is, in words: "one of tcp, udp".
+    /// Describes the accepted values, such as "one of tcp, udp".
     pub fn expected(&self) -> String {
         check::described(self).expected
     }
 
-    /// A value that fits, as it is typed.
+    /// Returns an example value, as a user would type it.
     pub fn example(&self) -> String {
         check::described(self).example
     }

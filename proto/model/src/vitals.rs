@@ -1,10 +1,10 @@
-//! Vitals: what a node tells the others about its present state, such as its version, its load and
-//! the digest of its replica. Nobody decides them, so they are no settings.
+//! Node metadata: the current state that each node gossips about itself, such as its version, load
+//! and replica digest. It is observed rather than configured, so it is not part of the settings.
 //!
-//! Vitals travel as facts: short texts under names. The node that they are about signs all of them
-//! together ([`Book`]). An agent skips a fact that its version does not know or cannot read, so that
-//! different versions live together. A vital is always shown with its age and with the state of its
-//! node, so that a stale value never looks live.
+//! Metadata travels as *facts*: short key-value strings, which the node signs as one record
+//! ([`Book`]). An agent skips facts that it does not know or cannot parse, so mixed versions
+//! interoperate. Metadata is always displayed with its age and the node's state, so that a stale
+//! value never looks live.
 
 mod book;
 mod word;
@@ -21,22 +21,22 @@ use crate::guests::Summary;
 pub use book::{Book, Heard, KEPT, MESSAGE_MAX, Unfit};
 pub use word::WORD_BYTES_MAX;
 
-/// The longest fact, in bytes. All facts of a node together have [`WORD_BYTES_MAX`].
+/// Maximum length of one fact, in bytes. A node's facts together are limited to [`WORD_BYTES_MAX`].
 pub const FACT_LEN_MAX: usize = 2_500;
 
-/// How many facts of a node are read. More are a peer's mistake.
+/// Maximum number of facts parsed per node. Any more indicate a faulty peer.
 pub const FACTS_MAX: usize = 64;
 
-/// The longest name of a node or version that is read, in bytes.
+/// Maximum accepted length of a node name or version, in bytes.
 const NAME_LEN_MAX: usize = 255;
 
-/// The longest digest of a replica, in bytes.
+/// Maximum length of a replica digest, in bytes.
 const DIGEST_LEN_MAX: usize = 64;
 
-/// How many addresses of a node are read.
+/// Maximum number of addresses parsed per node.
 const ADDRESSES_MAX: usize = 16;
 
-/// How many [`objectors`](Vitals::objectors) a node names at most.
+/// Maximum number of [`objectors`](Vitals::objectors) that a node reports.
 pub const OBJECTORS_MAX: usize = 4;
 
 /// Loads are rounded to a tenth and memory to 16 MiB, so that an idle node has nothing new to send.
@@ -46,7 +46,7 @@ const MEMORY_STEP_BYTES: u64 = 16 << 20;
 /// Clock offsets are rounded to a tenth of a second, for the same reason.
 const CLOCK_STEP_MS: i64 = 100;
 
-/// The names of the facts. They are part of the wire: never reuse one for something else.
+/// The keys of the facts. They are part of the wire format: never reuse one.
 mod name {
     pub(super) const VERSION: &str = "version";
     pub(super) const NAME: &str = "name";
@@ -66,53 +66,55 @@ mod name {
     pub(super) const GUESTS: &str = "guests";
 }
 
-/// What a node says of itself. What it did not say, or said in a way that this version cannot
-/// read, is `None` or empty.
+/// The metadata that a node reports about itself. Values that are absent, or that this version
+/// cannot parse, are `None` or empty.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Vitals {
-    /// The version of its agent.
+    /// The agent's version.
     pub version: Option<String>,
-    /// The name that it believes to have.
+    /// The node's name, according to the node itself.
     pub name: Option<String>,
-    /// Its boot number.
+    /// The node's boot number.
     pub boot: Option<u64>,
-    /// When its agent started, by its own clock, in milliseconds since 1970. It stays the same,
-    /// while an uptime would be news every second.
+    /// The agent's start time by its own clock, in milliseconds since 1970. Unlike an uptime, it
+    /// does not cause an update every second.
     pub started_ms: Option<u64>,
-    /// The run queue's average over a minute, in steps of a tenth.
+    /// The one-minute load average, rounded to 0.1.
     pub load1: Option<f64>,
-    /// How many processors it has.
+    /// The number of CPUs.
     pub cpus: Option<u32>,
-    /// Its memory, in bytes.
+    /// Total memory, in bytes.
     pub mem_total_bytes: Option<u64>,
-    /// How much of it is in use and could not be given back at once, in steps of 16 MiB.
+    /// Memory in use and not readily reclaimable, in bytes, in steps of 16 MiB.
     pub mem_used_bytes: Option<u64>,
-    /// The digest of its replica. A node whose digest differs has something to read, or to send.
+    /// The digest of the node's replica. Nodes whose digests differ need to sync.
     pub digest: Option<Vec<u8>>,
-    /// How many changes it has seen.
+    /// The number of changes that the node has seen.
     pub held: Option<Held>,
-    /// The addresses at which it believes to listen, each `ADDRESS:PORT`.
+    /// The addresses on which the node believes it listens, each as `ADDRESS:PORT`.
     pub addresses: Vec<String>,
-    /// How far its clock is ahead of its peers' median, in steps of a tenth of a second.
+    /// The clock's offset from the median of its peers, in milliseconds (positive if ahead), in
+    /// steps of 100.
     pub clock_ahead_ms: Option<i64>,
-    /// The states of the node that need a person, the gravest first.
+    /// The node's active notices, most severe first.
     pub notices: Vec<Told>,
-    /// Nodes that were removed but go on, and that take this node for removed; at most
-    /// [`OBJECTORS_MAX`]. The other members on this node's side can ask them whether they are taken
-    /// for removed, too.
+    /// Removed nodes that are still running and consider this node removed; at most
+    /// [`OBJECTORS_MAX`]. Other members on this node's side can ask them whether they are
+    /// considered removed too.
     pub objectors: Vec<NodeId>,
-    /// The TCP port at which it serves its pages.
+    /// The TCP port of the web UI.
     pub web_port: Option<u16>,
-    /// Its guests in numbers; `None` where it has no engine.
+    /// A summary of the node's guests; `None` if it has no engine.
     pub guests: Option<Summary>,
 }
 
-/// How many changes a node has seen. Two nodes count alike that have agreed on the same number of cuts.
+/// The number of changes that a node has seen. Counts are comparable only between nodes that have
+/// completed the same number of GC rounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
-    /// On how many cuts the members have agreed, as far as the node has heard.
+    /// The number of completed GC rounds that the node knows of.
     pub cuts: u64,
-    /// How many changes it has seen of the writers that are not closed.
+    /// The number of changes seen from writers that are not closed.
     pub changes: u64,
 }
 
@@ -124,14 +126,14 @@ impl Held {
 }
 
 impl Vitals {
-    /// For how long its agent has been running, in seconds, by the reader's clock. Skewed clocks
-    /// make this wrong, but never negative.
+    /// Returns the agent's uptime in seconds, by the caller's clock. Clock skew makes it
+    /// inaccurate, but never negative.
     pub fn uptime_s(&self, now_wall_ms: u64) -> Option<u64> {
         self.started_ms.map(|started| now_wall_ms.saturating_sub(started) / 1_000)
     }
 
-    /// Whether these vitals tell more than `before` did, apart from another load or use of memory.
-    /// These two change all the time on a busy host, so nobody hurries to pass them on.
+    /// Returns whether anything other than load or memory usage differs from `before`. Those two
+    /// change constantly on a busy host, so they are not gossiped eagerly.
     pub fn is_urgent_after(&self, before: &Self) -> bool {
         let steady = |vitals: &Self| {
             let (load1, mem_used_bytes) = (vitals.load1.map(|_| 0.0), None);
@@ -140,8 +142,7 @@ impl Vitals {
         steady(self) != steady(before)
     }
 
-    /// These vitals as facts, by name. Facts that would be longer than [`FACT_LEN_MAX`] are left
-    /// out.
+    /// Encodes the metadata as key-value facts, omitting those longer than [`FACT_LEN_MAX`].
     pub fn facts(&self) -> BTreeMap<String, String> {
         let steps = |bytes: u64| bytes / MEMORY_STEP_BYTES * MEMORY_STEP_BYTES;
         let clock_steps = |ms: i64| ms / CLOCK_STEP_MS * CLOCK_STEP_MS;
@@ -173,7 +174,7 @@ impl Vitals {
         .collect()
     }
 
-    /// Reads facts of any name and content. Facts beyond the first [`FACTS_MAX`] are not read.
+    /// Parses metadata from untrusted facts. Only the first [`FACTS_MAX`] are read.
     pub fn read<'a>(facts: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let mut vitals = Self::default();
         for (fact, value) in facts.into_iter().take(FACTS_MAX) {
@@ -219,7 +220,7 @@ impl Vitals {
     }
 }
 
-/// The text without what could move a terminal's cursor.
+/// Strips control characters, which could move a terminal's cursor.
 fn printable(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).collect()
 }

@@ -1,46 +1,46 @@
-//! Finds out whether this node itself is cut off when most others fall silent at once.
+//! Detects that this node itself is isolated when most other members stop responding at once.
 //!
-//! To a node whose own cable is out all other nodes look dead. It must not advise to remove them,
-//! and it must not remove them unless the operator insists: after the partition heals it would be
-//! the only member left. It can know how many members it reaches, whether the others fell silent
-//! together, and what its own network cards report.
+//! To a node with an unplugged cable, all others look dead. It must not suggest removing them, nor
+//! remove them unless the operator forces it, or it would be the only member left when the
+//! partition heals. The evidence is how many members it reaches, whether they failed together, and
+//! the state of its own network interfaces.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::liveness::{Standing, State, Why};
 
-/// Members that were found to be down within this time count as having fallen silent at once: a
-/// node that hears nobody finds one member after the other to be down.
+/// Window within which members that are declared down count as having failed together. An isolated
+/// node detects them one after another.
 const AT_ONCE: Duration = Duration::from_secs(60);
 
-/// With this many silent members or more, it is more likely that this node is cut off than that
-/// they all died.
+/// Minimum number of unresponsive members for isolation to be more likely than their all having
+/// failed.
 const SILENT_MIN: usize = 2;
 
-/// A network card of this host.
+/// A network interface of this host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Card {
-    /// The host's name for the card.
+    /// The interface name.
     pub name: String,
-    /// Whether the card is switched on and its cable is connected.
+    /// Whether the interface is enabled and has a carrier.
     pub is_up: bool,
 }
 
-/// What this host can tell about its own network.
+/// The state of this host's network interfaces.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Network {
-    /// Nothing is known: the agent is reached on the host itself only, or the host cannot be asked.
+    /// Unknown, because the agent is only reachable locally or the host cannot be queried.
     #[default]
     Unknown,
-    /// The host has these cards, at least one, each with an address.
+    /// The host's interfaces that have an address; at least one.
     Cards(Vec<Card>),
-    /// The host has no address any more at which others could reach it.
+    /// The host no longer has an address that other nodes could reach.
     Gone,
 }
 
 impl Network {
-    /// The cards that are down.
+    /// Returns the names of the interfaces that are down.
     fn down(&self) -> Vec<String> {
         match self {
             Self::Cards(cards) => {
@@ -50,7 +50,7 @@ impl Network {
         }
     }
 
-    /// Whether nothing can leave this host.
+    /// Returns whether the host has no working interface.
     fn is_dead(&self) -> bool {
         match self {
             Self::Unknown => false,
@@ -60,59 +60,58 @@ impl Network {
     }
 }
 
-/// How many of the members a node reaches, itself counted.
+/// How many members a node can reach, including itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reach {
-    /// How many members there are.
+    /// The total number of members.
     pub members: usize,
-    /// How many of them answer.
+    /// The number of members that respond.
     pub reached: usize,
 }
 
 impl Reach {
-    /// Whether the node reaches less than half of the members: then the larger group may be
-    /// elsewhere.
+    /// Returns whether the node reaches fewer than half of the members, so a larger partition may
+    /// exist.
     pub fn is_minority(&self) -> bool {
         self.reached * 2 < self.members
     }
 }
 
-/// What a node can tell of its own place among the others.
+/// A node's assessment of its own connectivity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sight {
     /// How many members it reaches.
     pub reach: Reach,
-    /// Why this node itself may be cut off; `None` where nothing suggests it.
+    /// Evidence that this node is isolated; `None` if there is none.
     pub isolation: Option<Isolation>,
 }
 
-/// The signs that this node may be cut off. Prints as a sentence about this node.
+/// Evidence that this node is isolated. Displays as a sentence about this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Isolation {
-    /// How many members it reaches, itself counted.
+    /// How many members it reaches, including itself.
     pub reach: Reach,
-    /// Whether it has not heard any of the silent members since its agent started.
+    /// Whether none of the unresponsive members has been seen since the agent started.
     pub since_the_start: bool,
-    /// The cards that are down.
+    /// The interfaces that are down.
     pub down: Vec<String>,
-    /// Whether the host has no address any more.
+    /// Whether the host has lost all its addresses.
     pub is_gone: bool,
-    /// Whether nothing can leave this host.
+    /// Whether isolation is certain because the host has no working interface.
     pub is_certain: bool,
 }
 
 impl Sight {
-    /// What a node can tell when the other members stand like this.
+    /// Assesses connectivity from the status of the other members and of the local network.
     pub fn of<'a>(others: impl IntoIterator<Item = &'a Standing>, network: &Network) -> Self {
         let others: Vec<&Standing> = others.into_iter().collect();
         let count = |states: &[State]| others.iter().filter(|o| states.contains(&o.state)).count();
         let reach = Reach { members: others.len() + 1, reached: count(&[State::Alive]) + 1 };
-        // A member that said goodbye is silent because it left or its agent was stopped, not
-        // because of the network.
+        // A member that sent a leave message is silent because it left or was stopped, not because
+        // of the network.
         let expected = others.len() - count(&[State::Left]);
-        // Members that were never heard since this agent started all seem to have fallen silent at
-        // the start. Where this node reaches some other member, they may have been gone for long,
-        // so they do not count.
+        // Members never seen since this agent started all appear to have failed at startup. If any
+        // other member is reachable, they may have been gone for long, so they do not count.
         let never = |o: &Standing| o.why == Why::NeverHeard || !o.was_alive;
         let counts = |o: &&Standing| o.state == State::Down && (reach.reached == 1 || !never(o));
         let mut silent: Vec<&Standing> = others.iter().copied().filter(counts).collect();
@@ -138,12 +137,13 @@ impl Sight {
         Self { reach, isolation }
     }
 
-    /// Whether this node may advise to remove a member that looks dead to it.
+    /// Returns whether this node's view is reliable enough to suggest removing a member that looks
+    /// dead.
     pub fn tells_who_is_gone(&self) -> bool {
         !self.reach.is_minority() && self.isolation.is_none()
     }
 
-    /// Whether the operator has to insist (`--force`) to remove a member on this node.
+    /// Returns whether removing a member from this node requires `--force`.
     pub fn needs_force_to_remove(&self) -> bool {
         let is_certain = self.isolation.as_ref().is_some_and(|isolation| isolation.is_certain);
         self.reach.is_minority() || is_certain
@@ -151,7 +151,7 @@ impl Sight {
 }
 
 impl Isolation {
-    /// What the operator can do.
+    /// Returns advice for the operator.
     pub fn hint(&self) -> String {
         let look = match (self.is_gone, self.down.is_empty()) {
             (true, _) => "look at this host's network first (`ip address`): the others may be up",
@@ -162,7 +162,7 @@ impl Isolation {
     }
 }
 
-/// What helps where the addresses on both sides changed, so that neither side finds the other.
+/// Advice for the case that addresses changed on both sides, so that neither finds the other.
 pub const MEET: &str = "if addresses changed, get fresh Join Information on one of them (`peerage \
                         invite`), then here `peerage meet TOKEN`";
 
@@ -239,7 +239,7 @@ mod tests {
         let soon = [stands(State::Suspect, 10)];
         assert_eq!(said(&soon, &pulled).unwrap(), "this node reaches nobody; eth0 is down");
         assert_eq!(said(&soon, &up()), None);
-        // A second card that works may carry all of the traffic.
+        // A second working interface may carry all the traffic.
         assert_eq!(said(&soon, &network(&[("eth0", false), ("eth1", true)])), None);
         assert_eq!(said(&[stands(State::Alive, 1)], &pulled), None, "it is reached all the same");
         assert!(Sight::of(&soon, &pulled).needs_force_to_remove(), "one of two");
@@ -253,7 +253,7 @@ mod tests {
         assert!(Sight::of(&one_of_three, &up()).tells_who_is_gone());
         let over_days = [stands(State::Down, 10), stands(State::Down, 90_000)];
         assert_eq!(said(&over_days, &up()), None);
-        // As far as this node can tell, it is the last member that is left.
+        // From this node's point of view, it is the last remaining member.
         assert!(Sight::of(&over_days, &up()).needs_force_to_remove());
     }
 
@@ -272,13 +272,12 @@ mod tests {
         let isolation = Sight::of(&all, &up()).isolation.expect("it is alone");
         assert_eq!(isolation.to_string(), "this node reaches nobody since its agent started");
         assert!(isolation.hint().contains("peerage meet TOKEN"), "{}", isolation.hint());
-        // In the first seconds the node knows nothing about any member yet.
+        // In the first seconds, the state of every member is still unknown.
         assert_eq!(said(&[never(State::Unknown), never(State::Unknown)], &up()), None);
     }
 
     proptest! {
-        /// If two sides of different size cannot hear each other, the smaller one never removes
-        /// members without force.
+        /// The smaller side of a partition never removes members without `--force`.
         #[test]
         fn a_side_that_is_the_smaller_always_needs_force(here in 1usize..20, there in 1usize..20) {
             prop_assume!(here < there);

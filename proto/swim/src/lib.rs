@@ -1,5 +1,5 @@
-//! Failure detection in the manner of SWIM ([`liveness`]), the partial view that large clusters
-//! gossip over ([`overlay`]), and detection of a node that is itself cut off ([`isolation`]).
+//! SWIM-style failure detection ([`liveness`]), the partial view that large clusters gossip over
+//! ([`overlay`]), and detection of the local node's own isolation ([`isolation`]).
 
 pub mod isolation;
 pub mod liveness;

@@ -1,7 +1,7 @@
-//! An address at which a node says that it is reached: an IP address or a DNS name, with a port.
+//! A node's advertised address: an IP address or a DNS name, with a port.
 //!
-//! A name is kept and passed on as a name. Each node looks it up when it dials, so a node whose IP
-//! address changes is found again as soon as its name leads to the new one.
+//! Names are stored and forwarded unresolved. Each node resolves them when it dials, so a node
+//! whose IP address changes is found again as soon as DNS is updated.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr, SocketAddrV4, SocketAddrV6};
@@ -10,37 +10,37 @@ use std::str::FromStr;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// How long a DNS name may be, in bytes of its text form (RFC 1035, section 2.3.4).
+/// Maximum length of a DNS name in text form, in bytes (RFC 1035, section 2.3.4).
 pub const HOST_NAME_BYTES_MAX: usize = 253;
 
-/// How long one label of a DNS name may be.
+/// Maximum length of one DNS label, in bytes.
 const LABEL_BYTES_MAX: usize = 63;
 
-/// Why a text is not the name of a host.
+/// The reason that a string is not a valid host name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HostNameError {
-    /// The text is empty.
+    /// The name is empty.
     #[error("it is empty")]
     Empty,
-    /// The text is longer than [`HOST_NAME_BYTES_MAX`].
+    /// The name is longer than [`HOST_NAME_BYTES_MAX`].
     #[error("a name has at most {HOST_NAME_BYTES_MAX} bytes, and this one has {0}")]
     TooLong(usize),
-    /// There is a dot at the beginning, or there are two in a row.
+    /// The name has a leading dot, or two dots in a row.
     #[error("there is nothing before one of its dots")]
     EmptyLabel,
-    /// A part between two dots is too long.
+    /// A label is too long.
     #[error("a part between dots has at most {LABEL_BYTES_MAX} letters, and {0:?} has more")]
     LabelTooLong(String),
-    /// A part begins or ends with a hyphen.
+    /// A label begins or ends with a hyphen.
     #[error("a part between dots does not begin or end with a hyphen, as {0:?} does")]
     Hyphen(String),
-    /// There is a character that may not stand in a name.
+    /// The name contains a character that is not allowed.
     #[error(
         "{0:?} cannot stand in a name: take letters from a to z, digits and hyphens (a name in \
          another script has a form of these, which begins with xn--)"
     )]
     Character(char),
-    /// Programs would read the name as an IPv4 address.
+    /// Resolvers would interpret the name as an IPv4 address.
     #[error(
         "it ends with a number like an IPv4 address, which has four numbers from 0 to 255 with dots \
          between them"
@@ -48,22 +48,22 @@ pub enum HostNameError {
     Number,
 }
 
-/// The name of a host as DNS and `/etc/hosts` know it (RFC 952, RFC 1123, section 2.1): labels of
-/// letters, digits and hyphens with dots between them. It may have an underscore, since real hosts
-/// have it although the RFCs do not allow it. The name is kept in lower case and without a dot at
-/// its end, and it can never be read as an IP address.
+/// A host name for DNS and `/etc/hosts` (RFC 952; RFC 1123, section 2.1): dot-separated labels of
+/// letters, digits and hyphens.
+///
+/// Underscores are accepted although the RFCs forbid them, because real hosts use them. The name is
+/// stored in lowercase without a trailing dot, and can never be mistaken for an IP address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct HostName(String);
 
 impl HostName {
-    /// The name as text, of 1 to [`HOST_NAME_BYTES_MAX`] bytes.
+    /// Returns the name, which has 1 to [`HOST_NAME_BYTES_MAX`] bytes.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether the name means the own host on every host: `localhost` and names that end with
-    /// `.localhost` (RFC 6761, section 6.3).
+    /// Returns whether the name is `localhost` or ends in `.localhost` (RFC 6761, section 6.3).
     pub fn is_localhost(&self) -> bool {
         self.0.rsplit('.').next() == Some("localhost")
     }
@@ -103,8 +103,8 @@ impl FromStr for HostName {
     }
 }
 
-/// Whether the last label makes the resolvers of C libraries read the whole name as an IPv4
-/// address: `inet_aton` accepts decimal, octal and hexadecimal numbers.
+/// Returns whether this last label would make libc resolvers treat the name as an IPv4 address.
+/// `inet_aton` accepts decimal, octal and hexadecimal numbers.
 fn is_number(label: &str) -> bool {
     let hexadecimal = label.strip_prefix("0x");
     hexadecimal.map_or(label.bytes().all(|b| b.is_ascii_digit()), |digits| {
@@ -135,9 +135,9 @@ impl fmt::Display for HostName {
 /// A host, without a port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Host {
-    /// The host at this IP address.
+    /// An IP address.
     Ip(IpAddr),
-    /// The host that this name leads to.
+    /// A DNS name.
     Name(HostName),
 }
 
@@ -150,16 +150,16 @@ impl fmt::Display for Host {
     }
 }
 
-/// Where a node is reached: an IP address or a DNS name, with a UDP port.
+/// An address of a node: an IP address or a DNS name, with a UDP port.
 ///
-/// As text, in JSON and in the roster's records, it is `192.0.2.7:4747`, `[2001:db8::7]:4747` or
-/// `pve-1.example.org:4747`. In the binary form an IP address is spelt as serde spells a
-/// [`SocketAddr`]: Join Information was signed over that spelling before there were names.
+/// The text form, used in JSON and in roster records, is `192.0.2.7:4747`, `[2001:db8::7]:4747` or
+/// `pve-1.example.org:4747`. The binary form of an IP address matches serde's encoding of
+/// [`SocketAddr`], because existing Join Information is signed over that encoding.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Address {
     /// An IP address.
     Ip(SocketAddr),
-    /// A name, which a node looks up when it dials.
+    /// A DNS name, which is resolved when dialing.
     Name {
         /// The name.
         host: HostName,
@@ -169,7 +169,7 @@ pub enum Address {
 }
 
 impl Address {
-    /// The IP address or the name, without the port.
+    /// Returns the IP address or name, without the port.
     pub fn host(&self) -> String {
         match self {
             Self::Ip(address) => address.ip().to_string(),
@@ -177,7 +177,7 @@ impl Address {
         }
     }
 
-    /// The IP address with its port; `None` for a name.
+    /// Returns the socket address, or `None` for a name.
     pub fn ip(&self) -> Option<SocketAddr> {
         match self {
             Self::Ip(address) => Some(*address),
@@ -185,7 +185,7 @@ impl Address {
         }
     }
 
-    /// The name; `None` for an IP address.
+    /// Returns the name, or `None` for an IP address.
     pub fn name(&self) -> Option<&HostName> {
         match self {
             Self::Ip(_) => None,
@@ -193,7 +193,7 @@ impl Address {
         }
     }
 
-    /// The UDP port.
+    /// Returns the UDP port.
     pub fn port(&self) -> u16 {
         match self {
             Self::Ip(address) => address.port(),
@@ -201,7 +201,7 @@ impl Address {
         }
     }
 
-    /// Whether the address can only mean the own host.
+    /// Returns whether the address can only refer to the local host.
     pub fn is_loopback(&self) -> bool {
         match self {
             Self::Ip(address) => address.ip().to_canonical().is_loopback(),
@@ -209,8 +209,8 @@ impl Address {
         }
     }
 
-    /// The address as it is compared and shown: an IPv4-mapped address as IPv4, and without the
-    /// flow label and the scope, which mean something on one host only.
+    /// Normalizes the address for comparison and display. Converts an IPv4-mapped address to IPv4,
+    /// and drops the flow label and scope ID, which are only meaningful locally.
     pub fn canonical(self) -> Self {
         match self {
             Self::Ip(address) => Self::Ip((address.ip().to_canonical(), address.port()).into()),
@@ -234,10 +234,10 @@ impl fmt::Display for Address {
     }
 }
 
-/// Why a text is not an [`Address`].
+/// The reason that a string is not a valid [`Address`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
-    /// There is no port, or it is not a number of a port.
+    /// The port is missing or invalid.
     #[error("ADDRESS:PORT or NAME:PORT was expected")]
     NoPort,
     /// The part before the port is neither an IP address nor a name.
@@ -258,7 +258,7 @@ impl FromStr for Address {
     }
 }
 
-/// The binary form. The first two variants are those of a [`SocketAddr`].
+/// The binary encoding. The first two variants match those of [`SocketAddr`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "SocketAddr")]
 enum Binary {
@@ -295,17 +295,17 @@ impl<'de> Deserialize<'de> for Address {
     }
 }
 
-/// Reads a list of addresses as another node sent it: for `#[serde(deserialize_with)]`. An address
-/// of a kind that only a newer version knows is left out, so that the node is reached at the others.
+/// Deserializes a peer's address list, for `#[serde(deserialize_with)]`. Skips address kinds that
+/// only a newer version knows, so that the peer stays reachable at the others.
 ///
 /// # Errors
-/// The list is not well-formed.
+/// If the list is malformed.
 pub fn known<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Address>, D::Error> {
     let all = Vec::<Known>::deserialize(deserializer)?;
     Ok(all.into_iter().filter_map(|Known(address)| address).collect())
 }
 
-/// An address; `None` where this version does not know its kind.
+/// An address, or `None` if this version does not know its kind.
 struct Known(Option<Address>);
 
 impl<'de> Deserialize<'de> for Known {
@@ -327,7 +327,7 @@ impl<'de> Visitor<'de> for KnownVisitor {
         Ok(Known(text.parse().ok()))
     }
 
-    /// Reads what [`Binary`] writes: the kind with what belongs to it.
+    /// Reads the encoding of [`Binary`]: a map from the variant name to its content.
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Known, A::Error> {
         let mut address = None;
         while let Some(kind) = map.next_key::<String>()? {
@@ -345,7 +345,8 @@ impl<'de> Visitor<'de> for KnownVisitor {
     }
 }
 
-/// A host as it stands in front of a colon: an IPv6 address gets brackets (RFC 3986, section 3.2.2).
+/// Formats a host for use before `:port`, putting an IPv6 address in brackets (RFC 3986, section
+/// 3.2.2).
 pub fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
@@ -357,7 +358,6 @@ mod tests {
     use super::*;
     use crate::codec;
 
-    /// The name of a host.
     fn host_name() -> impl Strategy<Value = HostName> {
         let label = "[a-z0-9_]([a-z0-9_-]{0,20}[a-z0-9_])?";
         (prop::collection::vec(label, 0..4), "[a-z]([a-z0-9_-]{0,20}[a-z0-9_])?").prop_map(
@@ -368,7 +368,7 @@ mod tests {
         )
     }
 
-    /// An address of any kind, as text forms have it: without a flow label or a scope.
+    /// Generates addresses that survive the text form, which has no flow label or scope ID.
     fn address() -> impl Strategy<Value = Address> {
         prop_oneof![
             any::<SocketAddr>().prop_map(|a| Address::Ip((a.ip(), a.port()).into())),
@@ -445,7 +445,7 @@ mod tests {
         addresses: Vec<Address>,
     }
 
-    /// A node that could be reached in a new way, too, would have been reached in none.
+    /// Otherwise a node that adds a new kind of address would become unreachable at all of them.
     #[test]
     fn of_a_list_the_addresses_that_only_a_newer_version_knows_are_left_out() {
         #[derive(Serialize)]
@@ -488,8 +488,7 @@ mod tests {
             prop_assert_eq!(&serde_json::from_str::<List>(&json).unwrap(), &list);
         }
 
-        /// Otherwise the signatures of Join Information that was made before there were names would
-        /// be invalid.
+        /// Otherwise existing Join Information would fail signature verification.
         #[test]
         fn an_ip_address_has_the_binary_form_that_it_always_had(address: SocketAddr) {
             prop_assert_eq!(codec::encode(&Address::Ip(address)), codec::encode(&address));

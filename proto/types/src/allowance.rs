@@ -1,20 +1,21 @@
-//! Allowances that time refills: so many in a second, and so many at once after a calm. Each is a token
-//! bucket (RFC 2697, section 3, has one of the same kind).
+//! Token-bucket rate limiting (compare RFC 2697, section 3).
 
 use std::time::Duration;
 
-/// How many takings are allowed.
+/// The parameters of a token bucket.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Allowance {
-    /// How many in one second.
+    /// Tokens added per second.
     pub per_second: f64,
-    /// How many at once, after a calm.
+    /// The capacity of the bucket.
     pub burst: f64,
 }
 
-/// What is left of an [`Allowance`]: from nothing to its burst, or less than nothing after
-/// [`owe`](Self::owe). The allowance is handed in each time,
-/// since it may change with what the host can do. Times are of one clock that never goes back.
+/// The state of a token bucket: between zero and `burst` tokens, or a debt after
+/// [`owe`](Self::owe).
+///
+/// The [`Allowance`] is passed to each call, because it may change with the host's capacity. All
+/// times must come from one monotonic clock.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Bucket {
     left: f64,
@@ -22,52 +23,52 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// A bucket of which nothing was taken yet.
+    /// Creates a full bucket.
     pub fn full(of: Allowance, now: Duration) -> Self {
         Self { left: of.burst, at: now }
     }
 
-    /// Adds what the time since the last refill brings.
+    /// Adds the tokens accrued since the last refill.
     pub fn refill(&mut self, of: Allowance, now: Duration) {
         let passed = now.saturating_sub(self.at).as_secs_f64();
         self.left = (self.left + passed * of.per_second).min(of.burst);
         self.at = now;
     }
 
-    /// Whether one can be taken, as of the last refill.
+    /// Returns whether a token is available, as of the last refill.
     pub fn has_one(&self) -> bool {
         self.left >= 1.0
     }
 
-    /// How long until one can be taken, as of the last refill.
+    /// Returns the time until a token is available, as of the last refill.
     pub fn wait(&self, of: Allowance) -> Duration {
         Duration::from_secs_f64((1.0 - self.left).max(0.0) / of.per_second)
     }
 
-    /// Takes one; `false` where there is none, and then nothing is taken.
+    /// Takes one token. Returns `false`, and takes nothing, if none is available.
     pub fn take(&mut self) -> bool {
         let has_one = self.has_one();
         self.left -= f64::from(u8::from(has_one));
         has_one
     }
 
-    /// Gives one back that was taken.
+    /// Returns a token to the bucket.
     pub fn give_back(&mut self, of: Allowance) {
         self.left = (self.left + 1.0).min(of.burst);
     }
 
-    /// Takes so many, also where fewer are left: then the next one has to wait until time has
-    /// brought them all.
+    /// Takes `count` tokens even if fewer are available. The debt must be repaid before the next
+    /// token can be taken.
     pub fn owe(&mut self, count: usize) {
         self.left -= count as f64;
     }
 
-    /// Takes one, or what is left where that is less.
+    /// Takes one token, or whatever fraction remains.
     pub fn take_at_most_one(&mut self) {
         self.left = (self.left - 1.0).max(0.0);
     }
 
-    /// What is left, as a share of the burst: from 0 to 1.
+    /// Returns the fill level as a fraction of the capacity, at most 1.
     pub fn share(&self, of: Allowance) -> f64 {
         self.left / of.burst
     }

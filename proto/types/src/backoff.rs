@@ -1,13 +1,12 @@
-//! Waits between attempts: each is twice as long as the one before it, up to a longest one.
+//! Exponential backoff with a cap.
 //!
-//! The caller counts its waits, and asks how long the next one is. Where many nodes may begin to
-//! wait at the same moment, they draw their waits from a range, so that they do not come back in
-//! step (Metcalfe, Boggs: "Ethernet: Distributed Packet Switching for Local Computer Networks",
-//! 1976).
+//! The caller counts its attempts and asks for the next delay. If many nodes may start waiting at
+//! once, they add jitter so that they do not retry in lockstep (Metcalfe, Boggs: "Ethernet:
+//! Distributed Packet Switching for Local Computer Networks", 1976).
 
 use std::time::Duration;
 
-/// How waits grow.
+/// An exponential backoff policy: each delay is twice the previous one, up to a maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
     first: Duration,
@@ -15,17 +14,18 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// From the first wait to the longest one.
+    /// Creates a policy from the initial and the maximum delay.
     pub const fn new(first: Duration, longest: Duration) -> Self {
         Self { first, longest }
     }
 
-    /// How long to wait when there were so many waits before.
+    /// Returns the delay that follows `before` earlier delays.
     pub fn wait(&self, before: u32) -> Duration {
         self.first.saturating_mul(2u32.saturating_pow(before)).min(self.longest)
     }
 
-    /// The same, drawn from the upper half by a random number from 0 to 1.
+    /// Like [`wait`](Self::wait), with jitter: `random`, from 0 to 1, selects between half and all
+    /// of the delay.
     pub fn drawn(&self, before: u32, random: f64) -> Duration {
         self.wait(before).mul_f64(0.5 + 0.5 * random.clamp(0.0, 1.0))
     }

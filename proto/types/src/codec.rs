@@ -1,13 +1,13 @@
-//! The binary form of all data that is signed, stored and sent: MessagePack maps with named fields.
+//! The binary encoding of everything that is signed, stored and sent: MessagePack maps with named
+//! fields.
 //!
-//! Named fields let different versions live together: a reader skips names that it does not know,
-//! and fills missing fields by `#[serde(default)]`. Data that must keep even unknown fields (a
-//! change that an older node passes on to a newer one) is kept as the bytes that were received.
-//! Where a newer version says something that has no place here at all, such as a new kind of
-//! message, the reader learns that ([`DecodeError::Unknown`]) and can tell it from damage.
+//! Named fields allow mixed versions: a reader skips unknown names and fills missing fields with
+//! `#[serde(default)]`. Data that must preserve unknown fields, such as a change that an older node
+//! forwards, is kept as the received bytes. An unknown enum variant, such as a new message type, is
+//! reported as [`DecodeError::Unknown`] to distinguish it from corruption.
 //!
-//! This module bounds the depth of decoding; the caller, which read the bytes, bounds their length.
-//! A collection is never allocated larger than the bytes that are there to fill it.
+//! This module limits the nesting depth, and the caller limits the length. A collection is never
+//! allocated larger than the input could fill.
 
 #[cfg(any(test, feature = "test-util"))]
 pub mod golden;
@@ -16,38 +16,38 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-/// How deep maps and arrays may nest in decoded data. A JSON value in a document may nest
-/// [`JSON_DEPTH_MAX`] levels; the rest is for the structures around it.
+/// Maximum nesting depth of decoded maps and arrays: [`JSON_DEPTH_MAX`] for a document's JSON
+/// value, plus the structures around it.
 const DEPTH_MAX: usize = JSON_DEPTH_MAX + 16;
 
-/// How deep a JSON value in a document may nest.
+/// Maximum nesting depth of a JSON value in a document.
 pub const JSON_DEPTH_MAX: usize = 32;
 
-/// How much of the name of an unknown variant is told, in characters.
+/// Maximum number of characters of an unknown variant's name in an error.
 const UNKNOWN_CHARS_MAX: usize = 40;
 
-/// Most values fit into so many bytes, also the body of a change, so that their buffer need not grow.
+/// Initial buffer capacity. Most values, including the body of a change, fit without reallocation.
 const USUAL_BYTES: usize = 512;
 
-/// Why bytes cannot be decoded. The cause is the sender, or the disk.
+/// The reason that bytes cannot be decoded. The sender or the disk is at fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// There are more bytes than the bound allows.
+    /// The input exceeds the length limit.
     #[error("{found} bytes, more than the {bound} that are allowed")]
     TooLong {
-        /// How many bytes there are.
+        /// The length of the input in bytes.
         found: usize,
-        /// How many bytes are allowed.
+        /// The limit in bytes.
         bound: usize,
     },
     /// Bytes are left over after the value.
     #[error("bytes are left over after the value")]
     LeftOver,
-    /// The value, or a part of it, is of a kind that this version does not know: whoever encoded it
-    /// is newer. This is no mistake of the sender.
+    /// The value contains a variant that this version does not know. The sender is newer, not
+    /// faulty.
     #[error("it speaks of {0:?}, which only a newer version knows: upgrade this node")]
     Unknown(String),
-    /// The bytes are not the form of such a value.
+    /// The bytes are not a valid encoding of the type.
     #[error("not well-formed: {0}")]
     Malformed(String),
 }
@@ -59,20 +59,20 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     bytes
 }
 
-/// As [`encode`], behind what is there already.
+/// Like [`encode`], but appends to `bytes`.
 pub fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
     rmp_serde::encode::write_named(bytes, value)
         .expect("the types of this crate all have a binary form");
 }
 
-/// Whether the binary form of a value fits into this room, which is overwritten.
+/// Returns whether the encoded value fits in the buffer, which is overwritten.
 pub fn fits<T: Serialize>(value: &T, mut room: &mut [u8]) -> bool {
     rmp_serde::encode::write_named(&mut room, value).is_ok()
 }
 
-/// Whether these bytes are what [`encode`] makes of a value. It allocates nothing.
+/// Returns whether `bytes` equals the [`encode`] output for `value`, without allocating.
 pub fn is_form_of<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
-    /// The bytes that are still to be written.
+    /// A writer that compares its input with the remaining expected bytes.
     struct Expected<'b>(&'b [u8]);
 
     impl io::Write for Expected<'_> {
@@ -90,10 +90,10 @@ pub fn is_form_of<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
     rmp_serde::encode::write_named(&mut expected, value).is_ok() && expected.0.is_empty()
 }
 
-/// Decodes a value that takes up all of `bytes`, of which there are at most `bound`.
+/// Decodes a value that spans all of `bytes`, which may be at most `bound` long.
 ///
 /// # Errors
-/// [`DecodeError`], for bytes of any content and length; never a panic.
+/// [`DecodeError`] if the input is invalid. No input causes a panic.
 pub fn decode<'b, T: Deserialize<'b>>(bytes: &'b [u8], bound: usize) -> Result<T, DecodeError> {
     if bytes.len() > bound {
         return Err(DecodeError::TooLong { found: bytes.len(), bound });
@@ -101,14 +101,16 @@ pub fn decode<'b, T: Deserialize<'b>>(bytes: &'b [u8], bound: usize) -> Result<T
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
     deserializer.set_max_depth(DEPTH_MAX);
     let value = T::deserialize(&mut deserializer).map_err(|error| unreadable(&error))?;
-    // This reader copies nothing, and does not tell where it stands. At the end it finds no next marker.
+    // The zero-copy reader does not expose its position, so detect the end by failing to read
+    // another marker.
     match bool::deserialize(&mut deserializer) {
         Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
         _ => Err(DecodeError::LeftOver),
     }
 }
 
-/// serde names an unknown variant in words only. A test holds these words.
+/// Classifies a decoding error. serde reports an unknown variant only in its message, whose wording
+/// a test pins.
 fn unreadable(error: &rmp_serde::decode::Error) -> DecodeError {
     let words = error.to_string();
     match words.strip_prefix("unknown variant `").and_then(|rest| rest.rsplit_once("`, expected "))
@@ -120,7 +122,7 @@ fn unreadable(error: &rmp_serde::decode::Error) -> DecodeError {
     }
 }
 
-/// How many bytes a value takes as JSON.
+/// Returns the length of a value's JSON encoding.
 pub fn json_bytes(value: &serde_json::Value) -> usize {
     match value.as_str() {
         Some(text) if !needs_escapes(text) => text.len() + 2,
@@ -128,8 +130,8 @@ pub fn json_bytes(value: &serde_json::Value) -> usize {
     }
 }
 
-/// Whether JSON escapes any byte of a text. It looks at eight bytes at once, which the compiler does not do in a
-/// program that is built to be small.
+/// Returns whether JSON would escape any byte of `text`. Checks eight bytes at a time, which the
+/// compiler does not do when optimizing for size.
 fn needs_escapes(text: &str) -> bool {
     let each = |byte: u8| u64::from_ne_bytes([byte; 8]);
     // The subtraction sets the top bit of a byte that is below the bound.
@@ -141,7 +143,7 @@ fn needs_escapes(text: &str) -> bool {
     })
 }
 
-/// How deep a JSON value nests; a scalar is 0.
+/// Returns the nesting depth of a JSON value; a scalar has depth 0.
 pub fn json_depth(value: &serde_json::Value) -> usize {
     match value {
         serde_json::Value::Array(items) => 1 + items.iter().map(json_depth).max().unwrap_or(0),

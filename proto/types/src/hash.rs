@@ -1,10 +1,11 @@
-//! SHA-256 (FIPS 180-4), for the hashes that every node computes of every change.
+//! SHA-256 (FIPS 180-4), which every node computes for every change.
 //!
-//! On processors without instructions for it, ring takes 0.57 times as long as the crate `sha2`.
+//! Uses `ring`, which takes 0.57 times as long as the `sha2` crate on CPUs without SHA
+//! instructions.
 
 use ring::digest::{Context, SHA256};
 
-/// The SHA-256 of these parts, one behind the other.
+/// Returns the SHA-256 of the concatenation of `parts`.
 pub fn sha256(parts: &[&[u8]]) -> [u8; 32] {
     let mut context = Context::new(&SHA256);
     parts.iter().for_each(|part| context.update(part));

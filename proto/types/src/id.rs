@@ -1,7 +1,7 @@
-//! Newtypes for ids that are bytes, so that an id of one kind cannot be passed as another.
+//! Newtypes for byte-array IDs, so that one kind of ID cannot be passed as another.
 //!
-//! All ids print as lower-case hex: in full with `Display`, and as their first eight digits with
-//! `short()`. They travel as hex in JSON and as bytes in the binary form.
+//! All IDs print as lowercase hex: in full with `Display`, and as their first eight digits with
+//! `short()`. They serialize as hex in JSON and as bytes in MessagePack.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -12,13 +12,13 @@ use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 use sha2::{Digest, Sha256};
 
-/// Why a text is not an id.
+/// A string is not a valid ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("an id of {expected} hex digits was expected, not {found:?}")]
 pub struct IdError {
-    /// How many hex digits the id has.
+    /// The expected number of hex digits.
     pub expected: usize,
-    /// What was given, cut to 80 characters.
+    /// The input, truncated to 80 characters.
     pub found: String,
 }
 
@@ -29,15 +29,15 @@ macro_rules! byte_id {
         pub struct $name(pub [u8; $len]);
 
         impl $name {
-            /// How many bytes the id has.
+            /// The length of the ID in bytes.
             pub const LEN: usize = $len;
 
-            /// The first eight hex digits: for people, never for comparing.
+            /// Returns the first eight hex digits, for display only. Never compare these.
             pub fn short(&self) -> String {
                 data_encoding::HEXLOWER.encode(&self.0[..4])
             }
 
-            /// The id's bytes.
+            /// Returns the ID's bytes.
             pub const fn as_bytes(&self) -> &[u8; $len] {
                 &self.0
             }
@@ -124,22 +124,23 @@ macro_rules! byte_id {
 }
 
 byte_id!(
-    /// A node: the public half of its Ed25519 key (RFC 8032). It never changes while the node
-    /// keeps its identity; its name may.
+    /// The ID of a node: its Ed25519 public key (RFC 8032). Unlike the node's name, it stays the
+    /// same for as long as the node keeps its identity.
     NodeId,
     32
 );
 
 byte_id!(
-    /// A Data Center. Its name may change, and another Data Center may have the same name, so two nodes
-    /// compare this id.
+    /// The ID of a cluster. Nodes compare this rather than the name, which can change and need not
+    /// be unique.
     DataCenterId,
     16
 );
 
 impl DataCenterId {
-    /// The id of the Data Center that a node founds at that time, in milliseconds since 1970. It follows
-    /// from the founder, so that no other node can say that it founded this one.
+    /// Derives the ID of the cluster that `founder` creates at `at_ms` (milliseconds since the Unix
+    /// epoch). It depends on the creator's ID, so no other node can claim to have created the
+    /// cluster.
     pub fn founded(founder: &NodeId, at_ms: u64) -> Self {
         let hash =
             Sha256::new().chain_update(founder.0).chain_update(at_ms.to_be_bytes()).finalize();
@@ -148,51 +149,49 @@ impl DataCenterId {
 }
 
 byte_id!(
-    /// A user of the Data Center, drawn at random when it is added. Its name may change, so grants
-    /// name users by this id.
+    /// The random ID of a user. Permissions refer to users by ID, because names can change.
     UserId,
     16
 );
 
 byte_id!(
-    /// A group of users, drawn at random when it is added.
+    /// The random ID of a user group.
     GroupId,
     16
 );
 
 byte_id!(
-    /// A role that the Data Center has made for itself, drawn at random when it is added.
+    /// The random ID of a custom role.
     RoleId,
     16
 );
 
 byte_id!(
-    /// A grant, drawn at random when it is made.
+    /// The random ID of a permission entry.
     GrantId,
     16
 );
 
 byte_id!(
-    /// An API token, drawn at random when it is made. It is a part of the token's text, and no
-    /// secret.
+    /// The random ID of an API token. It is part of the token string, and is not secret.
     TokenId,
     16
 );
 
 byte_id!(
-    /// A session, drawn at random when somebody signs in.
+    /// The random ID of a login session.
     SessionId,
     16
 );
 
 byte_id!(
-    /// An invitation: the public half of the key that the Join Information carries.
+    /// The ID of an invitation: the public half of the key in the Join Information.
     InviteId,
     32
 );
 
-/// The order of the bytes. Most maps have ids in their keys, which are equal or differ in their first byte: neither
-/// needs a call of `memcmp`.
+/// Compares IDs bytewise. Most map keys contain IDs, which are usually equal or differ in the first
+/// byte; neither case needs a call to `memcmp`.
 #[inline]
 fn in_order<const LEN: usize>(one: &[u8; LEN], other: &[u8; LEN]) -> Ordering {
     one[0].cmp(&other[0]).then_with(|| if one == other { Ordering::Equal } else { one.cmp(other) })

@@ -1,7 +1,7 @@
-//! A node's key, and the signatures that are made with it.
+//! Node keys and Ed25519 signatures (RFC 8032).
 //!
-//! Ed25519 (RFC 8032). Every signature covers a domain that says what kind of data was signed, so
-//! that a signature of one kind can never be used as one of another kind.
+//! Signatures are domain-separated: each covers a tag for the kind of data, so that it cannot be
+//! reused for another kind.
 
 use std::fmt;
 
@@ -9,32 +9,32 @@ use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 
 use crate::id::{InviteId, NodeId};
 
-/// What kind of data a signature is for.
+/// The kind of data that a signature covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Domain {
-    /// A change of the replica, by the node that wrote it.
+    /// A replica change, signed by the node that wrote it.
     Change,
-    /// The terms of an invitation, by the node that issued it.
+    /// The terms of an invitation, signed by the node that issued it.
     Invite,
-    /// The proof of a joining node that it holds the invitation, by the invitation's key.
+    /// A joining node's proof that it holds the invitation, signed with the invitation's key.
     Joining,
-    /// The ticket of a session, by the node on which somebody signed in.
+    /// A session ticket, signed by the node on which the user logged in.
     Ticket,
-    /// The word of a start of an agent that it lives beside another start with the same key.
+    /// An agent's statement that another agent is running with the same key (duplicate identity).
     Twin,
-    /// The goodbye of a node whose agent stops.
+    /// The leave message of a node whose agent is stopping.
     Goodbye,
-    /// What a node says of itself.
+    /// Node metadata, signed by the node that it describes.
     Vitals,
-    /// A cut, by a member that agrees to it.
+    /// A member's acknowledgement of a GC round.
     Cut,
-    /// The inventory of a node, for its keepers.
+    /// A node's guest inventory, for the nodes that replicate it.
     Guests,
 }
 
 impl Domain {
-    /// The tag that precedes the signed bytes. All tags have the same length, so that no two
-    /// domains overlap.
+    /// Returns the tag that is prepended to the signed bytes. All tags have the same length, so no
+    /// two domains overlap.
     const fn tag(self) -> &'static [u8; 16] {
         match self {
             Self::Change => b"peerage change 1",
@@ -50,44 +50,44 @@ impl Domain {
     }
 }
 
-/// The length of a signature.
+/// The length of a signature in bytes.
 pub const SIGNATURE_LEN: usize = 64;
 
-/// The data was signed with another key than the expected one, or was altered.
+/// The data was signed with a different key, or was tampered with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the signature does not verify")]
 pub struct BadSignature;
 
-/// A private key and its public half. The private half leaves only through [`Keypair::seed`] and
-/// is wiped from memory on drop.
+/// An Ed25519 key pair. The private key is exposed only through [`Keypair::seed`], and is zeroized
+/// on drop.
 #[derive(Clone)]
 pub struct Keypair {
     key: SigningKey,
 }
 
 impl Keypair {
-    /// The key of 32 random bytes.
+    /// Derives a key pair from 32 random bytes.
     pub fn from_seed(seed: [u8; 32]) -> Self {
         Self { key: SigningKey::from_bytes(&seed) }
     }
 
-    /// The 32 bytes that [`Keypair::from_seed`] takes: the secret itself, for the key file, the
-    /// Join Information, and the TLS stack.
+    /// Returns the secret seed that [`Keypair::from_seed`] takes, for the key file, the Join
+    /// Information and the TLS stack.
     pub fn seed(&self) -> [u8; 32] {
         self.key.to_bytes()
     }
 
-    /// The id of the node that has this key.
+    /// Returns the public key as a node ID.
     pub fn node_id(&self) -> NodeId {
         NodeId(self.key.verifying_key().to_bytes())
     }
 
-    /// The id of the invitation that has this key.
+    /// Returns the public key as an invitation ID.
     pub fn invite_id(&self) -> InviteId {
         InviteId(self.key.verifying_key().to_bytes())
     }
 
-    /// Signs bytes as data of one kind.
+    /// Signs `bytes` in the given domain.
     pub fn sign(&self, domain: Domain, bytes: &[u8]) -> [u8; SIGNATURE_LEN] {
         self.key.sign(&tagged(domain, bytes)).to_bytes()
     }
@@ -100,10 +100,10 @@ impl fmt::Debug for Keypair {
 }
 
 impl NodeId {
-    /// Checks that this node signed the bytes as data of this kind.
+    /// Verifies that this node signed `bytes` in the given domain.
     ///
     /// # Errors
-    /// [`BadSignature`]; also for an id that is no point of the curve, or one of small order.
+    /// [`BadSignature`] if it did not, or if the ID is not a curve point or has small order.
     pub fn verify(
         &self,
         domain: Domain,
@@ -115,10 +115,10 @@ impl NodeId {
 }
 
 impl InviteId {
-    /// Checks that the holder of the invitation signed the bytes as data of this kind.
+    /// Verifies that the invitation's holder signed `bytes` in the given domain.
     ///
     /// # Errors
-    /// [`BadSignature`].
+    /// [`BadSignature`] if it did not.
     pub fn verify(
         &self,
         domain: Domain,
@@ -133,7 +133,8 @@ fn tagged(domain: Domain, bytes: &[u8]) -> Vec<u8> {
     [domain.tag(), bytes].concat()
 }
 
-/// Strict verification: one signature has one form, so that no two nodes judge it differently.
+/// Uses strict verification, which rejects malleable signatures, so that all nodes reach the same
+/// result.
 fn verify(
     public: &[u8; 32],
     domain: Domain,

@@ -1,10 +1,9 @@
-//! Links: the addresses at which a node is reached, and the order in which the others try them.
+//! Links: a node's addresses, and the order in which other nodes try them.
 //!
-//! An operator gives links with priorities, of which 1 is the best. Among links with the same
-//! priority, the one that was named first is tried first. A link is an IP address or a DNS name,
-//! which other nodes look up when they dial. This module refuses an address that other hosts cannot
-//! dial. It turns an IPv4-mapped IPv6 address (`::ffff:192.0.2.7`) into the IPv4 address, so that
-//! the two never count as different places.
+//! The operator assigns priorities, of which 1 is the highest. Links of equal priority are tried in
+//! the order given. A link is an IP address, or a DNS name that other nodes resolve when they dial.
+//! Addresses that other hosts cannot dial are rejected. An IPv4-mapped IPv6 address
+//! (`::ffff:192.0.2.7`) is converted to IPv4, so that the two never count as different addresses.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -16,74 +15,73 @@ use serde::{Deserialize, Serialize};
 use crate::address::{Address, Host, HostName, HostNameError};
 use crate::backoff::Backoff;
 
-/// How many addresses of a node are kept.
+/// Maximum number of addresses per node.
 pub const ADDRESSES_MAX: usize = 16;
 
-/// How many of these addresses may be names. Every other node has to look each of them up.
+/// Maximum number of those addresses that are DNS names, since every other node must resolve each.
 pub const NAMES_MAX: usize = 4;
 
-/// How long a link's name may be.
+/// Maximum length of a link's name, in bytes.
 pub const LINK_NAME_BYTES_MAX: usize = 63;
 
-/// For how long the next change of a host's own addresses is held back after one was told: at
-/// first, and at most.
+/// Initial hold-down time after a change of the host's addresses was announced.
 pub const HOLD_MIN: Duration = Duration::from_secs(2);
-/// See [`HOLD_MIN`].
+/// Maximum hold-down time; see [`HOLD_MIN`].
 pub const HOLD_MAX: Duration = Duration::from_secs(300);
 const HOLD: Backoff = Backoff::new(HOLD_MIN, HOLD_MAX);
 
-/// After this time without a change the hold is [`HOLD_MIN`] again. It must be longer than
-/// [`HOLD_MAX`]: otherwise the hold would be reset each time, even for an interface that comes and
-/// goes for ever.
+/// Time without a change after which the hold-down resets to [`HOLD_MIN`]. It must exceed
+/// [`HOLD_MAX`], or even a permanently flapping interface would reset it every time.
 const CALM_AFTER: Duration = Duration::from_secs(900);
 
-/// Why links are not taken.
+/// The reason that a link or a list of links is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
-    /// The text is neither an address nor a name.
+    /// The input is neither an address nor a name.
     #[error(
         "an address or a DNS name was expected, such as 192.0.2.7, [2001:db8::7]:4747 or \
          pve-1.example.org:4747, not {0:?}"
     )]
     NoAddress(String),
-    /// The text is no IP address, and no valid DNS name either.
+    /// The input is not an IP address, and not a valid DNS name either.
     #[error("{text:?} is neither an IP address nor a DNS name: {why}")]
     NoName {
-        /// What was given.
+        /// The input.
         text: String,
         /// Why it is not a valid name.
         why: HostNameError,
     },
-    /// The text has no valid port where a port should be.
+    /// The port is invalid.
     #[error("{0:?} does not end with a port: that is a number from 1 to 65535")]
     NoPort(String),
-    /// The address stands for no host, or for many.
+    /// The address does not identify one host: it is unspecified, multicast or broadcast, or has
+    /// port 0.
     #[error("{0:?} is no address of a host: nobody can be found there")]
     Nowhere(String),
-    /// No network routes the address. peerage itself makes up addresses of this range for paths
-    /// through other members.
+    /// The address is in an unrouted range, which peerage uses for the synthetic addresses of
+    /// relayed paths.
     #[error(
         "{0:?} is of 240.0.0.0/4, which is reserved and routed nowhere (RFC 1112, section 4): give \
          an address that other hosts can reach"
     )]
     Reserved(String),
-    /// The address means another host on each cable.
+    /// The address is link-local, so it means a different host on each network segment.
     #[error(
         "{0:?} holds on one cable only, and other hosts cannot tell on which: give an address of \
          the network instead"
     )]
     LinkLocal(String),
-    /// The number is not a priority.
+    /// The priority is invalid.
     #[error(
         "a priority is a number from {best} (the best) to {last}, not {0}",
         best = Priority::BEST,
         last = Priority::LAST
     )]
     Priority(String),
-    /// The text is not a name of a link.
+    /// The link's name is invalid.
     #[error("{0:?} cannot name a link: take 1 to 63 characters, none of them control characters")]
     Name(String),
-    /// The same place is given twice.
+    /// The same address is given twice.
     #[error("{0} is given twice")]
     Twice(Place),
     /// No link is given.
@@ -98,18 +96,18 @@ pub enum LinkError {
     TooManyNames(usize),
 }
 
-/// An address or a name with a port of its own, or with the port that the agent listens on.
+/// An IP address or DNS name, with an optional port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Place {
     /// The host; an IP address is never an IPv4-mapped IPv6 address.
     pub host: Host,
-    /// The port; `None` is the one that the agent listens on.
+    /// The port; `None` means the agent's listening port.
     pub port: Option<u16>,
 }
 
 impl Place {
-    /// The address of the place, if the agent listens on this port.
+    /// Returns the full address, using `port` if none is specified.
     pub fn with_port(&self, port: u16) -> Address {
         let port = self.port.unwrap_or(port);
         match &self.host {
@@ -118,7 +116,7 @@ impl Place {
         }
     }
 
-    /// Reads a name, with a port or without.
+    /// Parses a DNS name with an optional port.
     fn named(text: &str) -> Result<Self, LinkError> {
         let is_ipv6 = text.contains(['[', ']']) || text.matches(':').count() > 1;
         if text.is_empty() || is_ipv6 {
@@ -150,7 +148,7 @@ impl FromStr for Place {
         let (ip, port) = match (bare.parse::<IpAddr>(), text.parse::<SocketAddr>()) {
             (Ok(ip), _) => (ip, None),
             (_, Ok(address)) => (address.ip(), Some(address.port())),
-            // The name of an interface follows the address, which only link-local addresses need.
+            // A `%` introduces an interface name, which only link-local addresses need.
             _ if text.contains('%') => return Err(LinkError::LinkLocal(cut(text))),
             _ => return Self::named(text),
         };
@@ -192,18 +190,18 @@ impl From<Place> for String {
     }
 }
 
-/// How much a link is preferred: 1 is the best.
+/// The priority of a link; 1 is the highest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "u64", into = "u64")]
 pub struct Priority(u8);
 
 impl Priority {
-    /// The best priority. It is also the default.
+    /// The highest priority, and the default.
     pub const BEST: u8 = 1;
-    /// The last priority: such a link is used when no other works.
+    /// The lowest priority, for links that are used only if no other works.
     pub const LAST: u8 = u8::MAX;
 
-    /// The priority of the link at this position of an order, counted from 0.
+    /// Returns the priority for a zero-based position in an ordered list.
     pub fn of_place(index: usize) -> Self {
         Self(u8::try_from(index.saturating_add(1)).unwrap_or(Self::LAST))
     }
@@ -245,12 +243,12 @@ impl fmt::Display for Priority {
     }
 }
 
-/// A link as an operator gives it.
+/// A link as configured by the operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
-    /// Where the node is reached.
+    /// The address at which the node is reached.
     pub address: Place,
-    /// How much it is preferred.
+    /// The link's priority.
     #[serde(default)]
     pub priority: Priority,
     /// The operator's name for the link.
@@ -266,11 +264,10 @@ impl fmt::Display for Link {
     }
 }
 
-/// Checks all links of a node together, and puts the best first. Links with the same priority keep
-/// the order in which they were given.
+/// Validates a node's links and sorts them by priority. Links of equal priority keep their order.
 ///
 /// # Errors
-/// [`LinkError`].
+/// [`LinkError`] if the list is empty, too long, or has a duplicate or an invalid name.
 pub fn in_order(mut links: Vec<Link>) -> Result<Vec<Link>, LinkError> {
     if links.is_empty() {
         return Err(LinkError::None);
@@ -297,21 +294,20 @@ pub fn in_order(mut links: Vec<Link>) -> Result<Vec<Link>, LinkError> {
     Ok(links)
 }
 
-/// Whether an address is of 240.0.0.0/4, where no host is. peerage makes up such addresses to give
-/// QUIC an address for a path through another member.
+/// Returns whether an address is in 240.0.0.0/4, which no host uses. peerage gives QUIC such
+/// synthetic addresses for paths relayed through another member.
 pub fn is_reserved(ip: IpAddr) -> bool {
     matches!(ip.to_canonical(), IpAddr::V4(ip) if ip.octets()[0] >= 240)
 }
 
-/// The address as it is compared and shown: an IPv4-mapped address as IPv4, and without the flow
-/// label and the scope, which mean something on one host only.
+/// Normalizes an address for comparison and display. Converts an IPv4-mapped address to IPv4, and
+/// drops the flow label and scope ID, which are only meaningful locally.
 pub fn canonical(address: SocketAddr) -> SocketAddr {
     (address.ip().to_canonical(), address.port()).into()
 }
 
-/// Whether a host can be found at an IP address that its name leads to. This is not so for an
-/// address that stands for no host, for many hosts or for another host on each cable, nor for a
-/// reserved one.
+/// Returns whether a resolved IP address can identify a host, meaning that it is not unspecified,
+/// multicast, link-local or reserved.
 pub fn leads_to_a_host(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
     let link_local = match ip {
@@ -321,9 +317,9 @@ pub fn leads_to_a_host(ip: IpAddr) -> bool {
     !(ip.is_unspecified() || ip.is_multicast() || link_local || is_reserved(ip))
 }
 
-/// The best `count` addresses in their order. If all of them are IP addresses of one family, the
-/// last one is replaced by the best address of the other family, so that a host that has only the
-/// other family can reach the node, too. A name may lead to either family.
+/// Returns the first `count` addresses. If these are all IP addresses of one family, the last is
+/// replaced by the best address of the other family, so that single-stack hosts can reach the node
+/// too. A DNS name may resolve to either family.
 pub fn best_of(addresses: &[Address], count: usize) -> Vec<Address> {
     let is_ipv6 = |address: &Address| address.ip().map(|ip| ip.is_ipv6());
     let mut best: Vec<Address> = addresses.iter().take(count).cloned().collect();
@@ -337,7 +333,7 @@ pub fn best_of(addresses: &[Address], count: usize) -> Vec<Address> {
     best
 }
 
-/// The addresses, with those whose IP address is in `first` moved to the front, in the order of
+/// Returns `addresses` with those whose IP is in `first` moved to the front, in the order of
 /// `first`. The others keep their order.
 pub fn promoted(addresses: &[Address], first: &[IpAddr]) -> Vec<Address> {
     let place = |address: &Address| {
@@ -349,24 +345,25 @@ pub fn promoted(addresses: &[Address], first: &[IpAddr]) -> Vec<Address> {
     ordered
 }
 
-/// Decides how often changes of a host's own addresses are told. The first change is told at once,
-/// and each further one is held back longer, so that an interface that comes and goes does not
-/// cause one write after another.
+/// Flap damping for announcements of the host's own addresses. The first change is announced
+/// immediately and each further one is held back longer, so that a flapping interface does not
+/// cause a stream of writes.
 #[derive(Debug, Clone, Default)]
 pub struct Steadiness {
     last: Option<Duration>,
-    /// How many changes were told in a row before the last one, without a calm between them.
+    /// Number of announcements before the last one since the hold-down was reset.
     before: u32,
 }
 
 impl Steadiness {
-    /// How long from `now` (monotonic) a change has to wait; zero where it may be told at once.
+    /// Returns how long after `now` (monotonic) a change must wait, or zero if it may be announced
+    /// immediately.
     pub fn wait(&self, now: Duration) -> Duration {
         let held = |last: Duration| (last + HOLD.wait(self.before)).saturating_sub(now);
         self.last.map_or(Duration::ZERO, held)
     }
 
-    /// Notes that a change is told at `now`.
+    /// Records that a change was announced at `now`.
     pub fn told(&mut self, now: Duration) {
         let calm = self.last.is_none_or(|last| now.saturating_sub(last) > CALM_AFTER);
         self.before = if calm { 0 } else { self.before.saturating_add(1) };
@@ -529,7 +526,7 @@ mod tests {
         assert_eq!(best_of(&all[..3], 2), all[..2]);
         assert_eq!(best_of(&all, 1), all[..1]);
         assert_eq!(best_of(&[], 3), []);
-        // A name may lead to either family, so the last address is not replaced.
+        // A name may resolve to either family, so the last address is not replaced.
         let named = read(&["10.0.0.1:1", "pve-1.lan:1", "[2001:db8::1]:1"]);
         assert_eq!(best_of(&named, 2), named[..2]);
     }
@@ -574,8 +571,8 @@ mod tests {
         }
         assert_eq!(told[..4], [0, 2, 6, 14]);
         assert!(told.len() < 22, "{}", told.len());
-        // When the interface has been steady for long, the next change is told at once again, and
-        // the change after that is held back only shortly.
+        // After a long stable period, the next change is announced immediately again, and the one
+        // after it is held back only briefly.
         now += CALM_AFTER;
         assert_eq!(steadiness.wait(now), Duration::ZERO);
         steadiness.told(now);

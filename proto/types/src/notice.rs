@@ -1,9 +1,9 @@
-//! States that need a person: a full disk, a clock that is off, a host that reaches nobody.
+//! Notices: conditions that need an operator, such as a full disk, a skewed clock or an isolated
+//! host.
 //!
-//! Each kind of state stands or does not stand. [`Board`] is the rule for all of them: it tells
-//! once that a state begins, counts what fails again and again and tells the count at growing
-//! intervals, and tells that the state ends. The agent's module `notices` acts on what the board
-//! says. The other nodes are told of the states in this node's vitals.
+//! Each kind is either active or not. [`Board`] decides when to report it: once when it begins,
+//! with a count at growing intervals while it recurs, and once when it ends. The agent's `notices`
+//! module acts on these reports. Other nodes learn of active notices from this node's metadata.
 
 mod board;
 
@@ -14,38 +14,40 @@ use serde::{Deserialize, Serialize};
 
 pub use board::{Board, Notice, Said, State};
 
-/// How many states a node tells the others at most. It tells the gravest ones.
+/// Maximum number of notices that a node shares with others. The most severe are chosen.
 pub const TOLD_MAX: usize = 8;
 
-/// How much of each message the others are told, in bytes.
+/// Maximum length of a shared message, in bytes.
 pub const TOLD_MESSAGE_MAX: usize = 320;
 
-/// The kinds of states, the gravest first. The words are part of the wire and of `--json`.
+/// The kinds of notices, most severe first. Their string forms are part of the wire format and of
+/// `--json` output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum NoticeKind {
     /// Another host has this node's key.
     Copy,
-    /// This node's membership ended.
+    /// This node is no longer a member of the cluster.
     Ended,
-    /// A member asked to remove this node, and that waits for another member's word.
+    /// A member has requested this node's removal, which awaits another member's vote.
     Removal,
-    /// This node reaches nobody, or hardly anybody: its own network is the likely cause.
+    /// This node reaches few or no members, probably because of its own network.
     Peers,
     /// The journal was, or is, damaged.
     Journal,
     /// Writing to the disk fails.
     Disk,
-    /// The values of the settings that are in force have reached the limit of their size.
+    /// The live settings have reached their quota.
     Store,
-    /// Nothing large gets through from this node to a member that answers.
+    /// Large packets from this node do not reach a member that otherwise responds (an MTU black
+    /// hole).
     Bulk,
     /// The agent's file descriptors are used up.
     Descriptors,
-    /// This node's clock is off.
+    /// This node's clock is skewed.
     Clock,
     /// Members do not accept this node as a member, or two groups removed each other.
     Contested,
-    /// A member signed two different changes as one.
+    /// A member equivocated: it signed two different changes with the same sequence number.
     Contradiction,
     /// This node, or another member, was admitted beyond the number of uses of an invitation.
     Invitation,
@@ -53,24 +55,24 @@ pub enum NoticeKind {
     Name,
     /// This node cannot join with the Join Information that it was configured with.
     Joins,
-    /// A certificate of this node fails to be ordered or deployed, or is about to end.
+    /// A certificate of this node cannot be ordered or deployed, or is about to expire.
     Certificates,
-    /// An engine of guests on this node hangs, or answers with errors.
+    /// A guest engine on this node hangs or returns errors.
     Engines,
-    /// Programs on this node do not get what is set.
+    /// Settings are not reaching the programs on this node.
     Mirror,
     /// A hook, a template, a storage or another consumer of settings fails on this node.
     Consumers,
     /// This node cannot send notifications to a target.
     Notify,
-    /// Some members do not exchange vitals with this node, since there are too many.
+    /// Some members do not exchange node metadata with this node, because there are too many.
     Vitals,
-    /// A member has been away for so long that much is kept for it.
+    /// A member has been offline for so long that a lot of data cannot be garbage-collected.
     Away,
 }
 
 impl NoticeKind {
-    /// All kinds, the gravest first.
+    /// All kinds, most severe first.
     pub const ALL: [Self; 22] = [
         Self::Copy,
         Self::Ended,
@@ -96,7 +98,7 @@ impl NoticeKind {
         Self::Away,
     ];
 
-    /// The word for programs: the kind of the events, and of the notices in `status`.
+    /// Returns the machine-readable name, used as the kind of events and of notices in `status`.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Copy => "copy",
@@ -124,7 +126,7 @@ impl NoticeKind {
         }
     }
 
-    /// The message that says that the state is over.
+    /// Returns the message for when the condition has ended.
     pub const fn over(self) -> &'static str {
         match self {
             Self::Copy => "no other host has this node's key any more",
@@ -152,8 +154,8 @@ impl NoticeKind {
         }
     }
 
-    /// Whether the log shows the state as an error and not as a warning, since data or the node
-    /// itself is at stake.
+    /// Returns whether the notice is logged as an error rather than a warning, because data or the
+    /// node itself is at risk.
     pub const fn is_grave(self) -> bool {
         matches!(self, Self::Copy | Self::Journal | Self::Disk)
     }
@@ -165,24 +167,24 @@ impl fmt::Display for NoticeKind {
     }
 }
 
-/// A state of a node, as it tells the others.
+/// An active notice of a node, as shared with the other nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "MemberNotice")]
 pub struct Told {
-    /// The word of the state's kind, which may be a word of a newer version.
+    /// The kind of notice. A newer version may report kinds that this one does not know.
     pub kind: String,
-    /// The message, in the node's own words.
+    /// The message, as written by that node.
     pub message: String,
 }
 
 impl Told {
-    /// A state with its message, cut to what the others are told.
+    /// Creates a notice, truncating the message to the shared length limit.
     pub fn new(kind: NoticeKind, message: &str) -> Self {
         Self { kind: kind.word().to_owned(), message: cut(message).to_owned() }
     }
 
-    /// The text as which several states travel. Where it would be longer than `len_max`, the last
-    /// states are left out.
+    /// Encodes notices for transmission, dropping the last ones until the result fits in `len_max`.
+    /// Returns `None` if none is left.
     pub fn write(told: &[Self], len_max: usize) -> Option<String> {
         let mut told = &told[..told.len().min(TOLD_MAX)];
         while !told.is_empty() {
@@ -195,8 +197,8 @@ impl Told {
         None
     }
 
-    /// Reads what [`Told::write`] wrote. The text may be anything: a text that cannot be read gives
-    /// no states, and characters that could move a terminal's cursor are left out.
+    /// Decodes the output of [`Told::write`] from an untrusted source. Invalid input yields no
+    /// notices, and control characters are removed.
     pub fn read(text: &str) -> Vec<Self> {
         let told: Vec<Self> = serde_json::from_str(text).unwrap_or_default();
         let plain = |text: &str| cut(text).chars().filter(|c| !c.is_control()).collect();

@@ -1,4 +1,4 @@
-//! Log lines that would repeat: each is written at once, and then as a count at growing intervals.
+//! Log throttling: a repeating line is logged at once, and then with a count at growing intervals.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,67 +6,66 @@ use std::time::Duration;
 
 use crate::backoff::Backoff;
 
-/// After which time a line that keeps coming is written again: for the first time, and at most.
+/// Backoff between repetitions of a line that keeps occurring.
 const AGAIN: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(6 * 3600));
 
-/// How many different lines are told apart. All further lines share one count.
+/// Default number of distinct lines that are tracked. All further lines share one counter.
 pub const KEYS_MAX: usize = 256;
 
-/// Remembers when each line was written; a key tells the lines apart. It takes bounded room,
-/// whatever lines come.
+/// Throttles log lines by key, in bounded memory.
 #[derive(Debug)]
 pub struct Repeats<K> {
     said: BTreeMap<K, Count>,
     keys_max: usize,
-    /// The count that all lines share which came while `said` was full.
+    /// The shared counter for lines that arrive while the table is full.
     beyond: Option<Count>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Count {
-    /// How often the line came since it was written last.
+    /// Occurrences since the line was last logged.
     unsaid: u64,
     again: Again,
 }
 
-/// When a line or a state that goes on is to be told again.
+/// The schedule for repeating a log line or a notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Again {
     at: Duration,
-    /// How often it was said again.
+    /// How many times it has been repeated.
     times: u32,
 }
 
 impl Again {
-    /// For something that is told for the first time now.
+    /// Starts the schedule for something that is first reported at `now`.
     pub fn first(now: Duration) -> Self {
         Self { at: now + AGAIN.wait(0), times: 0 }
     }
 
-    /// Whether it is to be told again.
+    /// Returns whether the next repetition is due.
     pub fn is_due(&self, now: Duration) -> bool {
         now >= self.at
     }
 
-    /// Records that it is told now.
+    /// Records a repetition at `now`.
     pub fn said(&mut self, now: Duration) {
         self.times = self.times.saturating_add(1);
         self.at = now + self.after();
     }
 
-    /// How long it rests between the time when it was said last and the next.
+    /// Returns the current interval between repetitions.
     fn after(&self) -> Duration {
         AGAIN.wait(self.times)
     }
 }
 
-/// The answer that a line is to be written, with how often it came without being written. It prints
-/// as the text to append to the line: nothing the first time.
+/// Permission to log a line, with the number of suppressed occurrences. Displays as a suffix for
+/// the line, which is empty if there were none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repeated {
-    /// How often the line came since it was written last.
+    /// Occurrences suppressed since the line was last logged.
     pub unsaid: u64,
-    /// Whether lines of other keys are counted, too.
+    /// Whether the count includes lines with other keys.
     pub mixed: bool,
 }
 
@@ -87,16 +86,16 @@ impl<K> Default for Repeats<K> {
 }
 
 impl<K> Repeats<K> {
-    /// Tells `keys_max` different lines apart. It should be fewer than [`KEYS_MAX`] where strangers
-    /// can cause ever new lines.
+    /// Creates a throttle that tracks `keys_max` distinct lines. Use fewer than [`KEYS_MAX`] if
+    /// unauthenticated peers can cause new keys at will.
     pub fn of(keys_max: usize) -> Self {
         Self { said: BTreeMap::new(), keys_max, beyond: None }
     }
 }
 
 impl<K: Ord> Repeats<K> {
-    /// Records that the line with this key comes now, by a clock that never goes back. Answers
-    /// whether it is to be written.
+    /// Records an occurrence of the line `key` at the monotonic time `now`. Returns `Some` if it
+    /// should be logged.
     pub fn comes(&mut self, key: K, now: Duration) -> Option<Repeated> {
         if !self.said.contains_key(&key) && self.said.len() >= self.keys_max {
             self.said.retain(|_, count| !count.is_over(now));
@@ -124,7 +123,7 @@ impl Count {
         Self { unsaid: 0, again: Again::first(now) }
     }
 
-    /// Whether the line has not come for so long that it would be written as for the first time.
+    /// Returns whether the line has been absent long enough to count as new.
     fn is_over(&self, now: Duration) -> bool {
         now >= self.again.at + self.again.after()
     }
@@ -168,13 +167,13 @@ mod tests {
         assert!(repeats.comes("a", at(0)).is_some() && repeats.comes("b", at(1)).is_some());
         assert!(repeats.comes("a", at(2)).is_none());
         assert_eq!(repeats.comes("a", at(70)).unwrap().unsaid, 1);
-        // The next count was due after 120 seconds, and the line did not come for 120 seconds more.
+        // The next repetition was due after 120 seconds, and the line was absent for another 120.
         assert_eq!(repeats.comes("a", at(400)).unwrap().unsaid, 0);
         assert!(repeats.comes("a", at(420)).is_none());
         assert!(repeats.comes("a", at(460)).is_some(), "it begins anew after 60 seconds");
     }
 
-    /// 200 addresses that asked to be let in caused 200 lines.
+    /// Join attempts from 200 addresses must not cause 200 lines.
     #[test]
     fn where_others_can_make_up_lines_few_are_told_apart() {
         let mut repeats = Repeats::of(8);

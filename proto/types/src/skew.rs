@@ -1,11 +1,10 @@
-//! How far this node's wall clock is from the others', and what follows from it.
+//! Clock skew detection: compares this node's wall clock with those of its peers.
 //!
-//! No node has the right time; a node can only compare its clock with what most nodes agree on.
-//! Each node measures how far the clocks of some peers are ahead of its own. The median of these
-//! measurements is how far the node is behind. This is always shown, and from [`WARN_AT`] on the
-//! node is warned. The node refuses to write only where *most of all nodes that were measured,
-//! itself counted,* are [`REFUSE_AT`] or more away. Of two nodes whose clocks differ nobody can say
-//! which one is wrong, so both are warned and both go on.
+//! There is no reference clock, so a node can only compare itself with the majority. Each node
+//! measures the clock offsets of some peers and takes the median as its own skew. The skew is
+//! always displayed, and raises a warning from [`WARN_AT`]. The node rejects writes only if *a
+//! majority of the measured nodes, counting itself,* differ by [`REFUSE_AT`] or more. With two
+//! nodes it is impossible to know which clock is wrong, so both warn and both keep writing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,28 +13,28 @@ use std::time::Duration;
 use crate::id::NodeId;
 use crate::time::{DRIFT_MAX, HowLong};
 
-/// A node whose clock is off by this or more is warned.
+/// Skew at which a warning is raised.
 pub const WARN_AT: Duration = Duration::from_secs(1);
 
-/// The warning ends when the clock is off by less than this. It is less than [`WARN_AT`], so that a
-/// clock on the edge does not cause one warning after another.
+/// Skew below which the warning clears. Lower than [`WARN_AT`] (hysteresis), so that a borderline
+/// clock does not flap.
 pub const WARN_BELOW: Duration = Duration::from_millis(700);
 
-/// A node whose clock is off by this or more refuses to write.
+/// Skew at which the node rejects writes.
 pub const REFUSE_AT: Duration = DRIFT_MAX;
 
-/// The node writes again when its clock is off by less than this.
+/// Skew below which the node accepts writes again.
 pub const REFUSE_BELOW: Duration = Duration::from_secs(50);
 
-/// How long a measurement counts; each is renewed several times in that time.
+/// Lifetime of a measurement. Each is refreshed several times within this period.
 pub const MEASURED_FOR: Duration = Duration::from_secs(5 * 60);
 
-/// How long a message may wait on a busy host.
+/// Longest time that a message is assumed to be queued on a busy host.
 const WAITS_MAX: Duration = Duration::from_secs(10);
 
-/// Whether a difference that one message shows may come from a delay, and not from the peer's clock. A message
-/// that waited makes its sender's clock look behind. Only a question with its answer bounds that error
-/// (RFC 5905, section 8).
+/// Whether an offset measured from a one-way message could be caused by delay instead of the peer's
+/// clock. A delayed message makes its sender's clock appear behind; only a round trip bounds that
+/// error (RFC 5905, section 8).
 pub fn may_have_waited(ahead_ms: i64) -> bool {
     ahead_ms < 0 && (WARN_BELOW..WAITS_MAX).contains(&off(ahead_ms))
 }
@@ -43,16 +42,16 @@ pub fn may_have_waited(ahead_ms: i64) -> bool {
 /// How this node's clock compares with the clocks of its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Estimate {
-    /// How far it is ahead of the peers' median; negative where it is behind.
+    /// Offset from the peers' median in milliseconds: positive if ahead, negative if behind.
     pub ahead_ms: i64,
     /// How many peers were measured.
     pub peers: usize,
 }
 
-/// A clock that is so far off that its node writes nothing. Prints as a sentence about this node.
+/// Clock skew so large that the node rejects writes. Displays as a sentence about this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockOff {
-    /// How far the clock is off, and with how many peers it was compared.
+    /// The skew, and the number of peers measured.
     pub estimate: Estimate,
 }
 
@@ -64,7 +63,8 @@ impl fmt::Display for ClockOff {
     }
 }
 
-/// How far a clock is off, in words: `1 min 2 s ahead of`, `1.5 s behind`, `56 years behind`.
+/// Displays a clock offset in milliseconds, such as `1 min 2 s ahead of`, `1.5 s behind` or
+/// `56 years behind`.
 pub struct Off(pub i64);
 
 impl fmt::Display for Off {
@@ -74,15 +74,15 @@ impl fmt::Display for Off {
     }
 }
 
-/// What the clock means for this node.
+/// Severity of this node's clock skew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Level {
-    /// The clock is near enough, or no peer was measured.
+    /// The skew is within tolerance, or no peer was measured.
     #[default]
     Good,
-    /// [`WARN_AT`] or more off.
+    /// The skew is at least [`WARN_AT`].
     Warned,
-    /// Most nodes are [`REFUSE_AT`] or more away: this node writes nothing.
+    /// A majority of nodes differ by at least [`REFUSE_AT`], so this node rejects writes.
     Refusing,
 }
 
@@ -94,32 +94,33 @@ struct Measured {
     at: Duration,
 }
 
-/// The measurements, and the level that they lead to.
+/// Tracks the peers' clock offsets and the resulting [`Level`].
 #[derive(Debug, Clone, Default)]
 pub struct Skew {
     peers: BTreeMap<NodeId, Measured>,
-    /// When a peer was measured last.
+    /// Time of the most recent measurement.
     latest: Duration,
     level: Level,
 }
 
 impl Skew {
-    /// Records a measurement that was made now: the peer's clock is this far ahead of this node's.
+    /// Records that the clock of `peer` is `ahead_ms` ahead of this node's.
     pub fn measured(&mut self, peer: NodeId, ahead_ms: i64, mono: Duration) {
         self.peers.insert(peer, Measured { ahead_ms, at: mono });
         self.latest = mono;
     }
 
-    /// Forgets all measurements, since this node's own clock was set and they compare with the old
-    /// one.
+    /// Discards all measurements, because the local clock was stepped and they refer to the old
+    /// time.
     pub fn was_set(&mut self) {
         self.peers.clear();
     }
 
-    /// Forgets measurements that are too old, and those of nodes that are no members any more; then
-    /// sets the level. Without any measurement the level stays as it was: that no peer can be
-    /// compared with does not make the clock right. When no peer was measured for [`MEASURED_FOR`]
-    /// the level becomes good, so that a node that is alone can write.
+    /// Drops expired measurements and those of former members, then recomputes the level.
+    ///
+    /// Without measurements the level is unchanged, because having no peer to compare with does not
+    /// make the clock correct. After [`MEASURED_FOR`] without one it resets to good, so that an
+    /// isolated node can write.
     pub fn judge(&mut self, members: &BTreeSet<NodeId>, mono: Duration) -> Level {
         let is_old = |at: Duration| mono.saturating_sub(at) >= MEASURED_FOR;
         self.peers.retain(|id, m| members.contains(id) && !is_old(m.at));
@@ -142,15 +143,15 @@ impl Skew {
         self.level
     }
 
-    /// How this node's clock stands; `None` where no peer was measured.
+    /// Returns the estimated skew, or `None` if no peer was measured.
     pub fn estimate(&self) -> Option<Estimate> {
         let peers = self.peers.len();
         (peers > 0).then(|| Estimate { ahead_ms: self.behind_ms(false).saturating_neg(), peers })
     }
 
-    /// The median of how far the peers' clocks are ahead; with `with_itself` this node counts, too.
-    /// If two values are in the middle, the one that is nearer to this node is taken: a tie is no
-    /// majority against it.
+    /// Returns the median of the peers' offsets, including this node's zero if `with_itself` is
+    /// set. Of two middle values it takes the one closer to zero, because a tie is not a majority
+    /// against this node.
     fn behind_ms(&self, with_itself: bool) -> i64 {
         let mut ahead: Vec<i64> = self.peers.values().map(|m| m.ahead_ms).collect();
         ahead.extend(with_itself.then_some(0));
@@ -175,7 +176,7 @@ mod tests {
         NodeId([n as u8; 32])
     }
 
-    /// The level of a node whose peers' clocks are this far ahead.
+    /// Returns the level of a node whose peers have these offsets.
     fn level(ahead_ms: &[i64]) -> Level {
         let mut skew = Skew::default();
         judged(&mut skew, ahead_ms)
@@ -235,8 +236,8 @@ mod tests {
         assert_eq!(skew.estimate(), None);
     }
 
-    /// Between the setting of the clock and the next measurements nothing is known about it. A node
-    /// that refused to write goes on refusing until they show that the clock is right.
+    /// After a clock step the skew is unknown. A node that rejected writes keeps doing so until new
+    /// measurements show that the clock is correct.
     #[test]
     fn a_clock_that_was_set_is_judged_anew_and_not_before() {
         let mut skew = Skew::default();
@@ -266,8 +267,8 @@ mod tests {
     }
 
     proptest! {
-        /// As long as most clocks are right, a node with a right clock never refuses to write, and
-        /// a node with a wrong clock always does, whatever its clock shows.
+        /// While a majority of clocks are correct, a node with a correct clock never rejects writes
+        /// and a node with a wrong clock always does.
         #[test]
         fn the_right_write_and_the_wrong_refuse_as_long_as_most_are_right(
             right in 2usize..8,

@@ -1,9 +1,9 @@
-//! Text as people and their tools hand it over: with a byte order mark before it, with line ends of
-//! another system, with comments between the lines, with invisible characters.
+//! Normalizes user-supplied text: byte order marks, foreign line endings, comment lines and
+//! invisible characters.
 //!
-//! None of these is part of the meaning. A text that is one word (Join Information, a password) is
-//! read without them. A text that has lines (a configuration, a list of documents) keeps its lines,
-//! so that an error still names the right line.
+//! None of these carries meaning. They are stripped from single-token input (Join Information, a
+//! password). Multi-line input (a configuration, a list of documents) keeps its line count, so that
+//! errors report the right line.
 
 /// The byte order mark, which some editors put before a text.
 const MARK: char = '\u{feff}';
@@ -11,16 +11,16 @@ const MARK: char = '\u{feff}';
 /// The character that begins a comment line.
 const COMMENT: char = '#';
 
-/// Why bytes are no text.
+/// The input is not valid text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("it is not text in UTF-8")]
 pub struct NotText;
 
-/// The text in the bytes of a file: UTF-8, or UTF-16 where a byte order mark says so, without the
-/// mark.
+/// Decodes file contents as UTF-8, or as UTF-16 if a byte order mark indicates it. The mark is
+/// stripped.
 ///
 /// # Errors
-/// [`NotText`].
+/// [`NotText`] if the encoding is invalid.
 pub fn decoded(bytes: Vec<u8>) -> Result<String, NotText> {
     let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, odd) = rest.as_chunks();
@@ -40,25 +40,25 @@ pub fn decoded(bytes: Vec<u8>) -> Result<String, NotText> {
     }
 }
 
-/// The text without the byte order mark that may stand before it.
+/// Strips a leading byte order mark, if any.
 pub fn without_mark(text: &str) -> &str {
     text.strip_prefix(MARK).unwrap_or(text)
 }
 
-/// Whether a line says nothing: it is blank, or a comment.
+/// Whether a line is blank or a comment.
 pub fn says_nothing(line: &str) -> bool {
     let line = line.trim_start_matches(is_blank);
     line.is_empty() || line.starts_with(COMMENT)
 }
 
-/// The text with its comment lines made empty. The lines keep their numbers.
+/// Replaces comment lines with empty lines, preserving line numbers.
 pub fn without_comments(text: &str) -> String {
     let line = |line: &str| if says_nothing(line) { String::new() } else { line.to_owned() };
     without_mark(text).lines().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// The one word that a text holds, however it was broken into lines: without comments, blanks, line
-/// ends and invisible characters.
+/// Joins a token that was wrapped across lines, dropping comments, whitespace and invisible
+/// characters.
 pub fn one_word(text: &str) -> String {
     let lines = text.lines().filter(|line| !says_nothing(line));
     lines.flat_map(str::chars).filter(|c| !is_blank(*c)).collect()
@@ -70,8 +70,8 @@ fn is_blank(c: char) -> bool {
     c.is_whitespace() || unseen.contains(&c)
 }
 
-/// The text as it stands in a URL: all but the unreserved characters is percent-encoded (RFC 3986,
-/// section 2.3). With `slashes_divide`, so that it can be the rest of a path, `/` stays, too.
+/// Percent-encodes all but the unreserved characters (RFC 3986, section 2.3). With
+/// `slashes_divide`, `/` is kept too, so that the result can span path segments.
 pub fn url_encoded(text: &str, slashes_divide: bool) -> String {
     let mut url = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -86,7 +86,8 @@ pub fn url_encoded(text: &str, slashes_divide: bool) -> String {
     url
 }
 
-/// Decodes `%41` and `+` in a part of a query. None where it is not percent-encoded UTF-8.
+/// Decodes percent escapes and `+` in a query component. Returns `None` for an invalid escape or
+/// invalid UTF-8.
 pub fn url_decoded(text: &str) -> Option<String> {
     let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.bytes());
     while let Some(byte) = rest.next() {

@@ -1,8 +1,9 @@
-//! Time as it is handed to the rules, and the hybrid logical clock that stamps changes.
+//! The current time as passed to the sans-IO core, and the hybrid logical clock (HLC) that
+//! timestamps changes.
 //!
-//! The clock is that of Kulkarni et al., "Logical Physical Clocks" (2014), with a bound on how far
-//! a stamp from elsewhere may drag it: a host whose clock is wrong by an hour must not move the
-//! others by an hour.
+//! The HLC follows Kulkarni et al., "Logical Physical Clocks" (2014), with a bound on how far a
+//! remote timestamp may advance it: a host whose clock is an hour off must not move the others by
+//! an hour.
 
 mod how_long;
 
@@ -13,40 +14,39 @@ use serde::{Deserialize, Serialize};
 
 pub use how_long::HowLong;
 
-/// How far ahead of the local wall clock a stamp from elsewhere may move the local clock.
+/// Maximum distance ahead of the local wall clock to which a remote timestamp may advance the HLC.
 pub const DRIFT_MAX: Duration = Duration::from_secs(60);
 
-/// The present, as the shell measured it just before it called a rule.
+/// The current time, sampled by the caller just before it calls into the sans-IO core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
-    /// Time since an arbitrary start, never going back: for deadlines.
+    /// Monotonic time since an arbitrary origin, for deadlines.
     pub mono: Duration,
-    /// Milliseconds since 1970-01-01 UTC by the host's clock: for stamps and for people.
+    /// Wall-clock milliseconds since the Unix epoch, for timestamps and display.
     pub wall_ms: u64,
 }
 
-/// A stamp of the hybrid logical clock: 48 bits of wall milliseconds, 16 bits of counter.
+/// A hybrid logical clock timestamp: 48 bits of wall-clock milliseconds and a 16-bit counter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Hlc(pub u64);
 
 impl Hlc {
-    /// The earliest stamp, before anything that was written.
+    /// The earliest timestamp, ordered before every write.
     pub const ZERO: Self = Self(0);
 
-    /// The first stamp of a millisecond. Milliseconds beyond 48 bits (the year 10889) count as the
-    /// last.
+    /// Returns the first timestamp of a millisecond. Saturates at 48 bits (the year 10889).
     pub const fn at(wall_ms: u64) -> Self {
         const MS_MAX: u64 = (1 << 48) - 1;
         Self(if wall_ms > MS_MAX { MS_MAX } else { wall_ms } << 16)
     }
 
-    /// The wall milliseconds of the stamp.
+    /// Returns the wall-clock part, in milliseconds.
     pub const fn wall_ms(self) -> u64 {
         self.0 >> 16
     }
 
-    /// The next stamp; a full counter goes on in the next millisecond.
+    /// Returns the next timestamp. A counter overflow carries into the next millisecond.
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
@@ -58,27 +58,28 @@ impl fmt::Debug for Hlc {
     }
 }
 
-/// A node's hybrid logical clock. Each stamp that it gives is later than all stamps that it gave
-/// before, and than all that it observed within [`DRIFT_MAX`], whatever the wall clock does.
+/// A node's hybrid logical clock. Regardless of the wall clock, each timestamp is later than all
+/// that it issued before and all that it observed within [`DRIFT_MAX`].
 #[derive(Debug, Clone, Default)]
 pub struct HybridClock {
     last: Hlc,
 }
 
 impl HybridClock {
-    /// The latest stamp given or observed.
+    /// Returns the latest timestamp issued or observed.
     pub fn last(&self) -> Hlc {
         self.last
     }
 
-    /// Stamps an event of this node.
+    /// Issues a timestamp for a local event.
     pub fn tick(&mut self, now: Now) -> Hlc {
         self.last = Hlc::at(now.wall_ms).max(self.last.next());
         self.last
     }
 
-    /// Takes note of a stamp from another node. A stamp more than [`DRIFT_MAX`] ahead of the wall
-    /// clock is ignored, and the answer is `false`: its change may be merged, but the clock stays.
+    /// Advances the clock to a remote timestamp. Returns `false` and leaves the clock unchanged if
+    /// it is more than [`DRIFT_MAX`] ahead of the wall clock; the change that carries it may still
+    /// be merged.
     pub fn observe(&mut self, stamp: Hlc, now: Now) -> bool {
         let bound = now.wall_ms.saturating_add(DRIFT_MAX.as_millis() as u64);
         if stamp.wall_ms() > bound {

@@ -1,11 +1,11 @@
-//! Values as they are typed and sent: taken as they are or refused, never altered.
+//! Lossless parsing of JSON values: input is accepted exactly or rejected, never altered.
 //!
-//! JSON has numbers of any length, but this program keeps numbers of 64 bits: a number that does
-//! not fit would be rounded, and `1.10` would print as `1.1`. So each number is checked as it was
-//! written. A number from a program (HTTP, a file) must keep its decimal value: `7e10` may print as
-//! `70000000000.0`. A number from a person (the command line) must print back letter by letter. If
-//! it does not and it is the whole value, it is taken as a text, which is mostly meant with `1.10`
-//! and `007`.
+//! JSON numbers have arbitrary precision, but they are stored in 64 bits: a larger number would be
+//! rounded, and `1.10` would print as `1.1`. Each number is therefore checked against its source
+//! text. Machine input (HTTP, a file) must keep its decimal value, so `7e10` may print as
+//! `70000000000.0`. Command-line input must round-trip character for character. If it does not and
+//! the number is the whole value, it is treated as a string, which is usually the intent of `1.10`
+//! or `007`.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,23 +14,23 @@ use serde::de::{DeserializeOwned, Error as _, IgnoredAny, MapAccess, SeqAccess, 
 use serde::{Deserialize, Deserializer};
 use serde_json::{Number, Value};
 
-/// How much of what was written an error shows.
+/// Maximum number of input characters quoted in an error.
 const SHOWN_CHARS: usize = 60;
 
-/// A number that would be altered if it were kept.
+/// A number that cannot be stored without being altered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Altered {
-    /// Its place in the JSON, such as `set.size` or `[2].fields.x`; empty where it is the whole
-    /// text.
+    /// The JSON path of the number, such as `set.size` or `[2].fields.x`. Empty if it is the whole
+    /// input.
     pub place: String,
     /// The number as it was written.
     pub written: String,
-    /// The number as it would print; `None` where it is too large to be kept at all.
+    /// The number as it would print, or `None` if it is out of range.
     pub becomes: Option<String>,
 }
 
 impl Altered {
-    /// What the user can do about it.
+    /// Returns a hint on how to fix the input.
     pub fn hint(&self) -> String {
         format!("write it in quotes to keep it as it is: \"{}\"", cut(&self.written))
     }
@@ -51,13 +51,13 @@ impl fmt::Display for Altered {
 
 impl std::error::Error for Altered {}
 
-/// Why a text on the command line is no value.
+/// An error from parsing a command-line value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TypedError {
     /// The text begins like JSON but is not valid JSON.
     #[error("it opens as JSON and is none: {0}; a text that opens so is written in double quotes")]
     NotJson(String),
-    /// An object in its JSON has a name twice.
+    /// A JSON object has a duplicate key.
     #[error("{0}: one of the two values would be lost")]
     Twice(String),
     /// A number in its JSON would be altered.
@@ -65,21 +65,21 @@ pub enum TypedError {
     Altered(Altered),
 }
 
-/// Why the JSON that a program sent is refused.
+/// An error from parsing JSON in a request or file.
 #[derive(Debug, thiserror::Error)]
 pub enum SentError {
-    /// It is not valid JSON, or not the JSON that is expected.
+    /// The input is not valid JSON, or does not match the expected type.
     #[error(transparent)]
     Malformed(#[from] serde_json::Error),
-    /// An object in it has a name twice.
+    /// An object has a duplicate key.
     #[error("{0}: one of the two values would be lost")]
     Twice(String),
-    /// A number in it would be altered.
+    /// A number would be altered.
     #[error(transparent)]
     Altered(#[from] Altered),
 }
 
-/// Reads JSON that a program sent or that a file holds.
+/// Parses JSON from a request or file, rejecting duplicate keys and lossy numbers.
 ///
 /// # Errors
 /// [`SentError`].
@@ -98,7 +98,7 @@ pub fn sent<T: DeserializeOwned>(json: &str) -> Result<T, SentError> {
     }
 }
 
-/// JSON in which no object has a name twice: one of the two values would be lost silently.
+/// Deserializes any JSON but fails on a duplicate key, which would silently lose a value.
 struct Unique;
 
 impl<'de> Deserialize<'de> for Unique {
@@ -159,16 +159,17 @@ impl<'de> Visitor<'de> for UniqueVisitor {
     }
 }
 
-/// The value that a text on the command line means. It is JSON if the text can be read as JSON and
-/// would print back the same, else the text itself.
+/// Parses a command-line value: as JSON if it is valid and round-trips exactly, otherwise as a
+/// string.
 ///
 /// # Errors
-/// [`TypedError`], where it is JSON with a fault, or with a number that would be altered.
+/// [`TypedError`] if it is malformed JSON, or contains a duplicate key or a number that would be
+/// altered.
 pub fn typed(text: &str) -> Result<Value, TypedError> {
     let as_text = || Value::String(text.to_owned());
     let not_json = |error: &serde_json::Error| TypedError::NotJson(error.to_string());
     let value = serde_json::from_str::<Value>(text);
-    // A text with a number that is too large counts as JSON, too: `IgnoredAny` accepts it.
+    // Input with an out-of-range number still counts as JSON: `IgnoredAny` accepts it.
     match (serde_json::from_str::<IgnoredAny>(text), &value) {
         (Ok(_), _) => {}
         (Err(_), Err(error)) if opens_as_json(text) => return Err(not_json(error)),
@@ -191,16 +192,15 @@ pub fn typed(text: &str) -> Result<Value, TypedError> {
     }
 }
 
-/// Whether a text begins in a way that only JSON does. `[::1]:80`, `{{name}}` and `[a-z]` are
-/// texts.
+/// Whether `text` starts in a way that only JSON does. `[::1]:80`, `{{name}}` and `[a-z]` do not.
 fn opens_as_json(text: &str) -> bool {
     let text = text.trim_start();
     let second = text.get(1..).and_then(|rest| rest.trim_start().chars().next());
     matches!((text.chars().next(), second), (Some('{'), Some('"')) | (Some('['), Some('"' | '{')))
 }
 
-/// The first number in a JSON text whose decimal value would be altered. A text that is not JSON is
-/// read as far as it goes.
+/// Finds the first number in `json` whose decimal value would be altered. Invalid JSON is scanned
+/// as far as possible.
 pub fn altered(json: &str) -> Option<Altered> {
     first(json, |written, printed| decimal(written) == decimal(printed))
 }
@@ -211,14 +211,13 @@ fn prints_back(written: &str, printed: &str) -> bool {
 
 /// One level of nesting around the current position of a scan.
 enum Step {
-    /// In an object, after this name, and whether the next text is a name.
+    /// Inside an object: the current key, and whether the next string is a key.
     Member { name: String, name_next: bool },
-    /// In a list, at this element.
+    /// Inside an array, at this index.
     Element(usize),
 }
 
-/// The first number that would be altered. `kept` compares the number as written with the number as
-/// it would print.
+/// Finds the first number for which `kept(written, printed)` is false.
 fn first(json: &str, kept: fn(&str, &str) -> bool) -> Option<Altered> {
     let bytes = json.as_bytes();
     let mut steps: Vec<Step> = Vec::new();
@@ -261,7 +260,7 @@ fn first(json: &str, kept: fn(&str, &str) -> bool) -> Option<Altered> {
     None
 }
 
-/// The position behind the quotation mark that ends a text whose content begins at `from`.
+/// Returns the offset just past the closing quote of the string whose content starts at `from`.
 fn end_of_text(json: &str, from: usize) -> usize {
     let backslashes =
         |end: usize| json[from..end].bytes().rev().take_while(|byte| *byte == b'\\').count();
@@ -269,8 +268,8 @@ fn end_of_text(json: &str, from: usize) -> usize {
     marks.find(|end| backslashes(*end).is_multiple_of(2)).map_or(json.len(), |end| end + 1)
 }
 
-/// What a number would become if it is altered. A text that is no number gives `None` here, and the
-/// JSON reader refuses it.
+/// Returns `Some` with the printed form if the number would be altered, or `Some(None)` if it is
+/// out of range. An invalid number gives `None`; the JSON parser rejects it.
 fn judged(written: &str, kept: fn(&str, &str) -> bool) -> Option<Option<String>> {
     match serde_json::from_str::<Number>(written) {
         Ok(number) => {
@@ -282,7 +281,7 @@ fn judged(written: &str, kept: fn(&str, &str) -> bool) -> Option<Option<String>>
     }
 }
 
-/// The place in words: `set.size`, `[2].fields.x`.
+/// Formats a JSON path, such as `set.size` or `[2].fields.x`.
 fn place(steps: &[Step]) -> String {
     let mut place = String::new();
     for step in steps {
@@ -295,8 +294,8 @@ fn place(steps: &[Step]) -> String {
     place
 }
 
-/// The decimal value of a JSON number, in a form that is the same for equal numbers: its sign, its
-/// digits without zeros at either end, and the power of ten of the last digit.
+/// Returns the canonical form of a JSON number: its sign, its digits without leading or trailing
+/// zeros, and the power of ten of the last digit.
 fn decimal(number: &str) -> (bool, String, i64) {
     let (negative, rest) = match number.strip_prefix('-') {
         Some(rest) => (true, rest),
@@ -333,7 +332,7 @@ mod tests {
 
     use super::*;
 
-    /// Of two values with the same name only the last was kept, silently.
+    /// A plain parse would silently keep only the last value of a duplicate key.
     #[test]
     fn a_name_that_stands_twice_is_refused_wherever_it_is() {
         for twice in [r#"{"a":1,"a":2}"#, r#"[{"b":{"a":1,"c":[],"\u0061":1}}]"#] {
@@ -456,7 +455,7 @@ mod tests {
         assert!(error.to_string().len() + error.hint().len() < 400, "{error}");
     }
 
-    /// Texts that look like numbers, as people and programs write them.
+    /// Generates strings that look like numbers.
     fn number() -> impl Strategy<Value = String> {
         let sign = prop_oneof![Just(""), Just("-"), Just("+")];
         let exponent = prop_oneof![
@@ -470,7 +469,7 @@ mod tests {
             })
     }
 
-    /// A decimal number written out in full, by moving the decimal point one place at a time.
+    /// Expands a number to plain decimal notation by shifting the point one place at a time.
     fn written_out(number: &str) -> String {
         let (sign, rest) = number.strip_prefix('-').map_or(("", number), |rest| ("-", rest));
         let (mantissa, exponent) = rest.split_once(['e', 'E']).unwrap_or((rest, "0"));

@@ -1,24 +1,24 @@
-//! A request to the HTTP server of somebody else, as the rules make it and the agent sends it.
+//! An outbound HTTP request, built by the sans-IO core and sent by the agent.
 
-/// An HTTP request. Its address, headers and body may hold secrets, so no message quotes them.
+/// An HTTP request. Its URL, headers and body may contain secrets, so messages never quote them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WebRequest {
-    /// The method, in capitals.
+    /// The method, in uppercase.
     pub method: String,
-    /// The address, with `http://` or `https://` in front.
+    /// The URL, starting with `http://` or `https://`.
     pub url: String,
-    /// The headers. Of two with one name the later counts.
+    /// The headers. If a name is repeated, the last value wins.
     pub headers: Vec<(String, String)>,
     /// The body.
     pub body: String,
     /// Whether the body is to be sent compressed with gzip.
     pub is_compressed: bool,
-    /// Whether the certificate of the server must be one that this host trusts.
+    /// Whether to verify the server's certificate against the host's trust store.
     pub is_verified: bool,
 }
 
 impl WebRequest {
-    /// A POST with a body of this media type.
+    /// Creates a POST request with a body of the given media type.
     #[doc(hidden)]
     pub fn post(url: String, media_type: &str, body: String) -> Self {
         let headers = vec![("content-type".to_owned(), media_type.to_owned())];

@@ -1,8 +1,9 @@
-//! Changes that a member signed, whatever they say: its signature holds for any content.
+//! Fuzzes the merging of arbitrary changes. A member can sign any content, so signatures are not
+//! checked.
 //!
-//! So the signature is not looked at here. Each piece is the body of a change. All that read are
-//! merged into a replica that holds something, in this order and in the other. Both must then show
-//! the same, and what the writers did can be taken back.
+//! Each input piece is the body of a change. All that decode are merged into a non-empty replica,
+//! forwards and in reverse. Both orders must yield the same visible state, and reverting the
+//! writers' changes must not panic.
 
 #![no_main]
 
@@ -15,7 +16,7 @@ use peerage_proto::replica::{Deeds, Edit, Replica, SignedChange};
 use peerage_proto::roster::Roster;
 use serde_json::json;
 
-/// A replica that holds what an honest node wrote, and these changes.
+/// Returns a replica with one honest write, and `changes` merged into it.
 fn merged<'c>(changes: impl Iterator<Item = &'c SignedChange>) -> Replica {
     let mut replica = replica(1);
     let set = [("a".parse().unwrap(), json!(1))].into();
@@ -34,11 +35,12 @@ fn shown(replica: &Replica) -> String {
     documents.collect()
 }
 
-/// The length of the version and the signature that stand before a body, and of the body's length.
+/// Size of the version and signature before a body, in bytes. `LENGTH` is the size of the length
+/// prefix.
 const HEAD: usize = 67;
 const LENGTH: usize = 4;
 
-/// Changes of an honest node.
+/// Returns sample changes from an honest node.
 fn samples() -> Vec<SignedChange> {
     let mut replica = replica(2);
     let field = |name: &str| name.parse().unwrap();
@@ -60,7 +62,7 @@ fn bodies() -> Vec<u8> {
 }
 
 thread_local! {
-    /// The version and a signature, as an honest change has them.
+    /// The version and signature bytes of an honest change.
     static START: Vec<u8> = samples()[0].bytes()[..HEAD].to_vec();
 }
 
@@ -74,8 +76,8 @@ fuzz_target!(
     init: sow([bodies()]),
     |data: &[u8]| {
         let mut changes: Vec<SignedChange> = pieces(data).filter_map(read).collect();
-        // A value that is left out is taken only where another change has superseded it, and of two
-        // changes with one number the first counts here: both depend on the order.
+        // Drop the order-dependent cases: an omitted value is accepted only once another change has
+        // superseded it, and of two changes with the same dot the first wins.
         let mut dots = BTreeSet::new();
         changes.retain(|change| change.left_out().next().is_none() && dots.insert(change.dot));
         let (one, other) = (merged(changes.iter()), merged(changes.iter().rev()));

@@ -1,4 +1,4 @@
-//! What members agree to forget: cuts and floors.
+//! Fuzzes the decoding of GC certificates, GC watermarks and GC round messages.
 
 #![no_main]
 

@@ -1,6 +1,7 @@
-//! The frames of the mesh: what a member or a stranger sends on a stream.
+//! Fuzzes the mesh frames that a member or an unauthenticated peer can send on a stream.
 //!
-//! The first byte chooses the frame. What reads is written again, and must then read as the same.
+//! The first byte selects the frame type. Whatever decodes must survive an encode and decode round
+//! trip.
 
 #![no_main]
 

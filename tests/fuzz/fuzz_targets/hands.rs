@@ -1,5 +1,5 @@
-//! What the agent asks of the process of root. No request may bring a line of its own into a unit,
-//! or a word that a shell would act on into a hook.
+//! Fuzzes requests to the privileged helper. No request may inject a line into a systemd unit, or
+//! shell metacharacters into a hook.
 
 #![no_main]
 
@@ -46,7 +46,8 @@ fuzz_target!(
     }
 );
 
-/// Whether a word leads into no other folder, and means nothing to a shell or a browser.
+/// Returns whether `word` has no path traversal and no characters that are special to a shell or a
+/// browser.
 fn is_plain(word: &str) -> bool {
     word.split('.').all(|part| {
         !part.is_empty() && part.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))

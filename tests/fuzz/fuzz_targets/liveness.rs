@@ -1,6 +1,6 @@
-//! The datagrams by which members tell each other who is alive.
+//! Fuzzes the failure detector's datagrams.
 //!
-//! Each piece is a datagram of one of the members, in the order in which it comes.
+//! Each input piece is a datagram from one of the members, in arrival order.
 
 #![no_main]
 
@@ -25,7 +25,7 @@ fn core(n: u8) -> (Liveness, Outputs) {
     (core, outputs)
 }
 
-/// What a member says in its first seconds.
+/// Returns the datagrams that a member sends in its first seconds.
 fn sample() -> Vec<u8> {
     let (mut core, outputs) = core(1);
     let later = (1..20).flat_map(|at| core.expired(now(at * 500)).send);

@@ -1,4 +1,4 @@
-//! What callers of the api send: the JSON of every operation, from a body or out of a query.
+//! Fuzzes the JSON of every API operation, as it comes from a body or a query string.
 
 #![no_main]
 
@@ -7,7 +7,8 @@ use peerage_fuzz::sow;
 use peerage_proto::api::{Operation, operations};
 use peerage_proto::values;
 
-/// Reads the request of one operation. What reads says what it is about, and reads back.
+/// Parses a request for one operation. If it parses, its accessors must not panic and it must
+/// round-trip.
 fn read<O: Operation>(json: &str) {
     let Ok(operation) = values::sent::<O>(json) else { return };
     let _ = operation.right().to_string();
@@ -29,7 +30,7 @@ const SAMPLES: [&str; 3] = [
     r#"{"token": "peerage1-", "ttl": "24h", "uses": 3, "documents": [{"path": "a", "fields": {}}]}"#,
 ];
 
-/// Each sample for each operation.
+/// Returns every combination of operation and sample.
 fn samples() -> Vec<Vec<u8>> {
     let each = |which: usize| {
         let which = u8::try_from(which).expect("there are fewer than 256 operations");

@@ -1,4 +1,4 @@
-//! Words that people and programs give: paths, fields, values, addresses, names, spans of time.
+//! Fuzzes the parsers for user input: paths, fields, values, addresses, names and durations.
 
 #![no_main]
 
@@ -13,7 +13,7 @@ use peerage_proto::replica::{Field, Path};
 use peerage_proto::roster::NodeName;
 use peerage_proto::{text, values};
 
-/// What reads is printed so that it reads back as the same.
+/// Asserts that whatever parses survives a print and parse round trip.
 fn reads_back<T: FromStr + Display>(text: &str) {
     if let Ok(read) = text.parse::<T>() {
         let printed = read.to_string();

@@ -1,4 +1,4 @@
-//! Secrets that somebody pastes or sends: Join Information, API tokens, tickets of sessions.
+//! Fuzzes the parsers for secrets: Join Information, API tokens and session tickets.
 
 #![no_main]
 
@@ -9,7 +9,7 @@ use peerage_proto::id::TokenId;
 use peerage_proto::identity::Keypair;
 use peerage_proto::invitation::{Invitation, JoinInformation, Secret, Seed, Terms, progress};
 
-/// One of each, as honest nodes make them.
+/// Returns valid samples.
 fn samples() -> Vec<Vec<u8>> {
     let issuer = Keypair::from_seed([1; 32]);
     let secret = Secret::new([7; 16]);

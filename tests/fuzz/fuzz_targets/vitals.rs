@@ -1,4 +1,4 @@
-//! What members tell each other of themselves. Each piece is a message, in the order in which it comes.
+//! Fuzzes the node metadata exchange. Each input piece is a message, in arrival order.
 
 #![no_main]
 
@@ -11,14 +11,14 @@ fn key(n: u8) -> Keypair {
     Keypair::from_seed([n; 32])
 }
 
-/// The book of one of two members.
+/// Returns the node metadata table of one of two members.
 fn book(n: u8) -> Book {
     let mut book = Book::new(key(n), DATACENTER, 1, &Vitals::default());
     book.keep(&[key(1 - n).node_id()].into());
     book
 }
 
-/// A question of the other member, and its answer to one.
+/// Returns a request and a response from the other member.
 fn sample() -> Vec<u8> {
     let heard = book(1).hear(now(0).mono, key(0).node_id(), &book(0).ask());
     let answer = heard.ok().and_then(|heard| heard.answer).expect("a question is answered");

@@ -1,4 +1,4 @@
-//! What several targets need.
+//! Helpers shared by the fuzz targets.
 
 use std::time::Duration;
 
@@ -7,27 +7,27 @@ use peerage_proto::identity::Keypair;
 use peerage_proto::replica::{Actor, Edit, Limits, Replica, SignedChange};
 use peerage_proto::time::Now;
 
-/// The Data Center of all targets.
+/// The cluster ID used by all targets.
 pub const DATACENTER: DataCenterId = DataCenterId([7; 16]);
 
-/// The time, this many milliseconds after the beginning.
+/// Returns the time `ms` milliseconds after a fixed start.
 pub fn now(ms: u64) -> Now {
     Now { mono: Duration::from_millis(ms), wall_ms: 1_700_000_000_000 + ms }
 }
 
-/// The replica of a node.
+/// Returns an empty replica for a node.
 pub fn replica(node: u8) -> Replica {
     Replica::new(DATACENTER, Keypair::from_seed([node; 32]), Limits::default())
 }
 
-/// Writes something, as an honest node does.
+/// Makes a valid write and returns the change.
 pub fn write(replica: &mut Replica, path: &str, edit: Edit, ms: u64) -> Option<SignedChange> {
     let actor = Actor { who: "root".into(), via: "fuzz".into() };
     let written = replica.write(&path.parse().ok()?, edit, actor, 5, now(ms)).ok()?;
     written.0.change
 }
 
-/// Splits the bytes into pieces, each with its length before it.
+/// Splits the input into length-prefixed pieces.
 pub fn pieces(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (length, rest) = bytes.split_first_chunk::<2>()?;
@@ -38,8 +38,8 @@ pub fn pieces(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Puts samples into the folder that the variable `PEERAGE_SEEDS` names, for the fuzzer to begin with.
-/// They are made anew each time, so they always have the format of today.
+/// Writes the seed corpus to the directory in `PEERAGE_SEEDS`. The samples are regenerated on every
+/// run, so they always match the current format.
 pub fn sow(samples: impl IntoIterator<Item = Vec<u8>>) {
     let Some(folder) = std::env::var_os("PEERAGE_SEEDS") else { return };
     for (number, sample) in samples.into_iter().enumerate() {
@@ -48,7 +48,7 @@ pub fn sow(samples: impl IntoIterator<Item = Vec<u8>>) {
     }
 }
 
-/// A piece as [`pieces`] reads it.
+/// Encodes one piece for [`pieces`].
 pub fn piece(bytes: &[u8]) -> Vec<u8> {
     let length = u16::try_from(bytes.len()).expect("samples are short").to_be_bytes();
     [&length, bytes].concat()

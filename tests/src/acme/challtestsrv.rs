@@ -1,4 +1,5 @@
-//! pebble-challtestsrv, a name server that answers what a test tells it, in that order.
+//! pebble-challtestsrv, a mock name server that serves the records that a test adds, in the order
+//! added.
 
 use std::net::{IpAddr, Ipv4Addr, TcpStream};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ pub struct MockDns {
 }
 
 impl MockDns {
-    /// Starts it. A name without A records has the address `default`.
+    /// Starts the server. A name without A records resolves to `default`.
     pub(super) fn start(host: &Arc<Namespace>, default: IpAddr) -> Self {
         let (mut command, folder) = (Daemon::command("pebble-challtestsrv"), folder_with(&[]));
         command.args(["-dns01=:53", "-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="]);
@@ -38,7 +39,7 @@ impl MockDns {
         }
     }
 
-    /// Adds a CAA record that lets this CA issue for a name.
+    /// Adds a CAA record that allows this CA to issue for a name.
     pub fn reserve(&self, name: &str, ca: &str) {
         self.post("/add-caa", &json!({"host": name, "policies": [{"tag": "issue", "value": ca}]}));
     }

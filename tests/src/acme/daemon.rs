@@ -1,4 +1,4 @@
-//! A server of another project, as a process on a host of a lab.
+//! Runs a third-party server as a process on a lab host.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpStream};
@@ -13,19 +13,20 @@ use crate::netlab::Namespace;
 use crate::patience::{LATER, SOON};
 use crate::{eventually, process};
 
-/// A server that runs. It ends with this value, or with the thread that started it.
+/// A running server. It is stopped on drop, or when the thread that started it exits.
 #[derive(Debug)]
 pub(super) struct Daemon(Child);
 
 impl Daemon {
-    /// The command for a server. It is ended by SIGTERM, since nginx leaves its workers behind on SIGKILL.
+    /// Returns the command for a server. It is stopped with SIGTERM, since nginx leaves its workers
+    /// behind on SIGKILL.
     pub(super) fn command(program: &str) -> Command {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM", program]);
         command
     }
 
-    /// Starts it in a folder, and waits until it listens on this TCP port.
+    /// Starts the server in a directory, and waits until it listens on this TCP port.
     pub(super) fn start(
         mut command: Command,
         host: &Arc<Namespace>,
@@ -56,7 +57,7 @@ impl Drop for Daemon {
     }
 }
 
-/// A temporary folder that holds these files.
+/// Creates a temporary directory with these files.
 pub(super) fn folder_with(files: &[(&str, &str)]) -> tempfile::TempDir {
     let folder = tempfile::Builder::new().prefix("peerage-test-").tempdir();
     let folder = folder.expect("a temporary folder can be made");

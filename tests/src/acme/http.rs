@@ -1,24 +1,24 @@
-//! Whole messages of HTTP/1.1, which a proxy can look at and change.
+//! Fully buffered HTTP/1.1 messages, which a proxy can inspect and modify.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 
 use serde_json::Value;
 
-/// The longest body, or chunk of one.
+/// Maximum size of a body or a chunk, in bytes.
 const BODY_BYTES_MAX: usize = 4 << 20;
 
-/// A request or a reply.
+/// An HTTP request or response.
 #[derive(Debug, Clone)]
 pub struct Message {
     first_line: String,
-    /// By lower-case name, without those that tell the length.
+    /// Headers with lowercase names, excluding Content-Length and Transfer-Encoding.
     headers: Vec<(String, String)>,
-    /// Its body.
+    /// The message body.
     pub body: String,
 }
 
 impl Message {
-    /// A request to `localhost`.
+    /// Creates a request to `localhost`.
     pub fn request(method: &str, path: &str, body: &str) -> Self {
         Self::new(format!("{method} {path} HTTP/1.1"), body).with("host", "localhost")
     }
@@ -31,19 +31,19 @@ impl Message {
         Self { first_line, headers: Vec::new(), body: body.to_owned() }
     }
 
-    /// Adds a header, whose name is in lower case.
+    /// Adds a header. `name` must be lowercase.
     #[must_use]
     pub fn with(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.to_owned(), value.to_owned()));
         self
     }
 
-    /// The first header of this lower-case name.
+    /// Returns the first header with this lowercase name.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// The status of a reply.
+    /// Returns the status code of a response.
     pub fn status(&self) -> u16 {
         self.path().parse().unwrap_or_default()
     }
@@ -60,7 +60,7 @@ impl Message {
         self.first_line.starts_with("HEAD ")
     }
 
-    /// Sends this request, and reads its reply.
+    /// Sends this request and reads the response.
     pub fn ask(&self, stream: &mut (impl Read + Write)) -> io::Result<Self> {
         self.write(stream)?;
         Self::read(stream, !self.is_head())

@@ -13,20 +13,20 @@ use crate::patience::{SOON, until};
 
 const SECONDARY_PORT: u16 = 54;
 
-/// A name server that runs.
+/// A running Knot name server.
 #[derive(Debug)]
 pub struct Knot {
     _daemon: Daemon,
     folder: TempDir,
     host: Arc<Namespace>,
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
 }
 
 impl Knot {
     /// The name of the TSIG key that may update the zone.
     pub const KEY_NAME: &str = "acme";
-    /// That key, for HMAC-SHA256.
+    /// The TSIG secret, for HMAC-SHA256.
     pub const KEY: &str = "YS1rZXktb2YtdGhlLXRlc3RzLWZvci1kbnMtdXBkYXRlcyEh";
 
     pub(super) fn primary(host: &Arc<Namespace>, address: IpAddr) -> Self {
@@ -86,7 +86,8 @@ zone:
         knot
     }
 
-    /// A function `update` for sh, which sends its arguments as one update: `update add NAME 1 TXT x`.
+    /// Returns a shell function `update` that sends its arguments as one DNS update:
+    /// `update add NAME 1 TXT x`.
     pub fn shell_function(&self) -> String {
         let (ip, name, key) = (self.address.ip(), Self::KEY_NAME, Self::KEY);
         format!(
@@ -100,14 +101,14 @@ zone:
         self.run("sh", &["-c", &format!("{}update add {name}. 1 {record}", self.shell_function())]);
     }
 
-    /// The values of the records of a name and a type.
+    /// Returns the values of the records with this name and type.
     pub fn records(&self, name: &str, kind: &str) -> Vec<String> {
         let port = self.address.port().to_string();
         let found = self.run("kdig", &["@127.0.0.1", "-p", &port, "+short", name, kind]);
         found.split_whitespace().map(|value| value.trim_matches('"').to_owned()).collect()
     }
 
-    /// Lets a secondary fetch the zone.
+    /// Makes a secondary transfer the zone.
     pub fn refresh(&self) {
         self.run("knotc", &["-c", "config", "zone-retransfer"]);
     }

@@ -1,8 +1,8 @@
-//! A fleet beside a real CA, real name servers and real web servers, in network namespaces.
+//! A fleet with a real CA, real name servers and real web servers, in network namespaces.
 //!
-//! A [`Site`] has one host for each node, and one more for pebble and DNS. Nodes reach pebble through the
-//! [`Front`], which adds what pebble 2.4 lacks and fails on request. All ports are the usual ones, since
-//! each site has its own network.
+//! A [`Site`] has one host per node, and one more for pebble and DNS. Nodes reach pebble through
+//! the [`Front`], which adds what pebble 2.4 lacks and injects faults. All services use their
+//! standard ports, since each site has its own network.
 
 mod challtestsrv;
 mod daemon;
@@ -27,7 +27,7 @@ pub use site::{Setup, Site};
 pub use standing::{serial, watch};
 pub use tls::{Issued, Visit};
 
-/// The time, in milliseconds since 1970.
+/// Returns the current time in milliseconds since the Unix epoch.
 pub fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }

@@ -1,4 +1,4 @@
-//! nginx with one server, on a host of a lab.
+//! Runs nginx with a single server block on a lab host.
 
 use std::fs;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ http {
 }
 ";
 
-/// An nginx that runs.
+/// A running nginx.
 #[derive(Debug)]
 pub struct Nginx {
     _daemon: Daemon,
@@ -32,7 +32,7 @@ pub struct Nginx {
 }
 
 impl Nginx {
-    /// Starts it with these directives of its server, which must listen on this port.
+    /// Starts nginx with `server` as the body of its server block, which must listen on `port`.
     pub fn start(host: &Arc<Namespace>, port: u16, server: &str) -> Self {
         let folder = folder_with(&[("nginx.conf", CONFIG), ("server.conf", server)]);
         let mut command = Daemon::command("nginx");
@@ -40,13 +40,13 @@ impl Nginx {
         Self { _daemon: Daemon::start(command, host, folder.path(), port), folder }
     }
 
-    /// Writes other directives, which count from the next reload on.
+    /// Replaces the server directives. They take effect at the next reload.
     pub fn configure(&self, server: &str) {
         fs::write(self.folder.path().join("server.conf"), server)
             .expect("the folder is the test's");
     }
 
-    /// The entry of hands.toml for the command `nginx`, which reloads it.
+    /// Returns the helper.toml entry for a command `nginx` that reloads this instance.
     pub fn reload_command(&self) -> String {
         let folder = self.folder.path().display();
         format!(

@@ -17,14 +17,14 @@ use crate::patience::SOON;
 
 const MANAGEMENT_PORT: u16 = 15000;
 
-/// How pebble treats its clients.
+/// Pebble's settings.
 #[derive(Debug, Clone, Copy)]
 pub struct Policy {
-    /// How long its certificates are valid.
+    /// Lifetime of issued certificates.
     pub validity_seconds: u64,
-    /// How many good nonces it rejects.
+    /// Percentage of valid nonces that pebble rejects.
     pub rejected_nonces_percent: u8,
-    /// Whether an account must be bound by [`Pebble::EAB_KID`].
+    /// Whether accounts need an external account binding with [`Pebble::EAB_KID`].
     pub needs_eab: bool,
 }
 
@@ -34,24 +34,24 @@ impl Default for Policy {
     }
 }
 
-/// A pebble that runs. It asks the name server on port 53 of its host.
+/// A running pebble. It resolves names through the name server on port 53 of its host.
 #[derive(Debug)]
 pub struct Pebble {
     daemon: Option<Daemon>,
     folder: TempDir,
     policy: Policy,
     pub(super) host: Arc<Namespace>,
-    /// The self-signed certificate of its server, in PEM.
+    /// The self-signed TLS certificate of the ACME server, in PEM.
     pub certificate: String,
     pub(super) key: String,
 }
 
 impl Pebble {
-    /// The port of its directory.
+    /// The port of the ACME directory.
     pub const PORT: u16 = 14000;
     /// The key id for external account binding.
     pub const EAB_KID: &str = "customer-7";
-    /// The key for it.
+    /// The MAC key for external account binding.
     pub const EAB_KEY: &str = "YS1rZXktb2YtdGhlLXRlc3RzLXRoYXQtYmluZHMtYWNjb3VudHMh";
 
     pub(super) fn start(host: &Arc<Namespace>, address: IpAddr, policy: Policy) -> Self {
@@ -79,7 +79,7 @@ impl Pebble {
         pebble
     }
 
-    /// Starts it anew. It forgets all accounts, and has another root.
+    /// Restarts pebble, which discards all accounts and generates a new root.
     pub fn restart(&mut self) {
         self.daemon = None;
         let mut command = Daemon::command("pebble");
@@ -89,22 +89,22 @@ impl Pebble {
         self.daemon = Some(Daemon::start(command, &self.host, self.folder.path(), Self::PORT));
     }
 
-    /// The file that holds [`Pebble::certificate`].
+    /// Returns the path of the file that contains [`Pebble::certificate`].
     pub fn certificate_file(&self) -> PathBuf {
         self.folder.path().join("cert.pem")
     }
 
-    /// The root of the certificates that it issues, in PEM.
+    /// Returns the root of the issued certificates, in PEM.
     pub fn root(&self) -> String {
         self.management("/roots/0").body
     }
 
-    /// What it says of a certificate: `Status`, and `Reason` if it is revoked.
+    /// Returns pebble's record of a certificate: `Status`, and `Reason` if it is revoked.
     pub fn status_of(&self, serial: &str) -> Value {
         self.management(&format!("/cert-status-by-serial/{serial}")).json()
     }
 
-    /// How many lines of its log hold all these words.
+    /// Counts the log lines that contain all of `words`.
     pub fn logged(&self, words: &[&str]) -> usize {
         let log = fs::read_to_string(self.folder.path().join("log")).expect("it has a log");
         log.lines().filter(|line| words.iter().all(|word| line.contains(word))).count()

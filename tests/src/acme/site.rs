@@ -1,4 +1,4 @@
-//! A fleet with its hands, a CA and a name server.
+//! An ACME test environment: a fleet with its helpers, a CA and a name server.
 
 use std::fs;
 use std::net::IpAddr;
@@ -18,43 +18,45 @@ use crate::hands::{Hands, Host};
 use crate::skip::require_programs;
 use crate::{Fleet, Lab, Layout, Ran};
 
-/// What is special about a site.
+/// Options for a [`Site`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Setup {
-    /// How pebble treats its clients.
+    /// Pebble's settings.
     pub policy: Policy,
-    /// What the front adds.
+    /// Extra behaviour that the CA proxy adds to pebble.
     pub manners: Manners,
-    /// Whether Knot serves DNS and names are proved by RFC 2136. Otherwise they are proved on port 80, and
-    /// a name without records has the address of the first node.
+    /// Whether Knot serves DNS and challenges are solved through RFC 2136. Otherwise they use
+    /// HTTP-01 on port 80, and a name without records resolves to the first node.
     pub has_knot: bool,
 }
 
-/// Nodes with the account `ca` and the plugin `usual`.
+/// A cluster configured with the ACME account `ca` and the challenge plugin `usual`.
 #[derive(Debug)]
 pub struct Site {
-    /// The nodes, each on the host of its index.
+    /// The nodes. Node `i` runs on host `i`.
     pub fleet: Fleet,
     hands: Vec<Hands>,
-    /// The CA as the nodes see it.
+    /// The proxy through which the nodes reach the CA.
     pub front: Front,
     /// The CA.
     pub pebble: Pebble,
     dns: Option<MockDns>,
     knot: Option<Knot>,
-    /// The hosts. The last one is that of the CA and the name server.
+    /// The hosts. The last one runs the CA and the name server.
     pub lab: Lab,
-    /// Here the hands of each node see a folder of their own.
+    /// The path at which each node's helper sees that node's private directory.
     mount_point: TempDir,
 }
 
 impl Site {
-    /// A usual site; `None`, after a word on that, where this machine cannot have one.
+    /// Creates a site with default options. Prints a notice and returns `None` if this machine
+    /// cannot run one.
     pub fn of(nodes: usize) -> Option<Self> {
         Self::with(nodes, Setup::default())
     }
 
-    /// As [`Site::of`], for a special one. It has no account if that needs a binding.
+    /// Like [`Site::of`], with options. No account is registered if the CA requires external
+    /// account binding.
     pub fn with(nodes: usize, setup: Setup) -> Option<Self> {
         let for_dns: &[_] =
             if setup.has_knot { &["knotd", "kdig"] } else { &["pebble-challtestsrv"] };
@@ -88,37 +90,38 @@ impl Site {
         Some(site)
     }
 
-    /// The name server of a site without Knot.
+    /// Returns the name server of a site without Knot.
     pub fn dns(&self) -> &MockDns {
         self.dns.as_ref().expect("the site has no Knot")
     }
 
-    /// The name server of a site with Knot.
+    /// Returns the name server of a site with Knot.
     pub fn knot(&self) -> &Knot {
         self.knot.as_ref().expect("the site has Knot")
     }
 
-    /// The IPv4 address of a node.
+    /// Returns the IPv4 address of a node.
     pub fn address(&self, node: usize) -> IpAddr {
         self.lab.addresses(node)[0]
     }
 
-    /// The address of the CA and the name server.
+    /// Returns the address of the CA and the name server.
     pub fn ca_address(&self) -> IpAddr {
         self.address(self.lab.hosts() - 1)
     }
 
-    /// The URL of the front's directory.
+    /// Returns the ACME directory URL of the CA proxy.
     pub fn directory(&self) -> String {
         format!("https://{}/dir", self.ca_address())
     }
 
-    /// The node that has this address.
+    /// Returns the index of the node with this address.
     pub fn node_at(&self, address: IpAddr) -> usize {
         (0..self.fleet.len()).find(|node| self.address(*node) == address).expect("a node has it")
     }
 
-    /// Lists this in hands.toml of all nodes, beside port 80, their folder and the webroot `www` in it.
+    /// Writes helper.toml on all nodes, allowing port 80, the node's directory and its webroot
+    /// `www`, plus `more`.
     pub fn allow(&self, more: &str) {
         let folder = self.mount_point.path().display();
         let list = format!(
@@ -128,31 +131,32 @@ impl Site {
         self.hands.iter().for_each(|hands| hands.list(&list));
     }
 
-    /// A path in the folder that each node has for itself, as settings name it.
+    /// Returns a path in the per-node directory, as it is written in the settings.
     pub fn folder(&self, path: &str) -> PathBuf {
         self.mount_point.path().join(path)
     }
 
-    /// Where the test finds that path of one node.
+    /// Returns the real location of such a path for one node.
     pub fn file(&self, node: usize, path: &str) -> PathBuf {
         self.fleet[node].file("files").join(path)
     }
 
-    /// The certificate that a node has deployed into this [folder](Site::folder).
+    /// Reads the certificate that a node has deployed to this [directory](Site::folder).
     #[track_caller]
     pub fn deployed(&self, node: usize, folder: &str) -> Issued {
         let chain = fs::read_to_string(self.file(node, folder).join("current/fullchain.pem"));
         Issued::leaf_of(&chain.expect("the files are deployed"))
     }
 
-    /// Runs `acme account add` for the front on the first node.
+    /// Runs `acme account add` on the first node, against the CA proxy.
     pub fn register(&self, name: &str, args: &[&str], stdin: &str) -> Ran {
         let mut command = self.fleet[0].cli_command(&["acme", "account", "add", name]);
         command.args(["--directory", &self.directory(), "--ca-file"]);
         Ran::run(command.arg(self.pebble.certificate_file()).args(args), stdin)
     }
 
-    /// Registers an account at pebble itself, past the front, and returns its directory.
+    /// Registers an account directly with pebble, bypassing the proxy, and returns its directory
+    /// URL.
     #[track_caller]
     pub fn register_directly(&self, name: &str) -> String {
         let directory = format!("https://{}:{}/dir", self.ca_address(), Pebble::PORT);
@@ -161,7 +165,7 @@ impl Site {
         directory
     }
 
-    /// Adds a plugin. Without `type` it is of the site's usual type.
+    /// Adds a challenge plugin. `type` defaults to the site's challenge type.
     #[track_caller]
     pub fn plugin(&self, name: &str, fields: Value) {
         let (server, dns) = (self.ca_address(), [format!("{}:53", self.ca_address())]);
@@ -176,8 +180,8 @@ impl Site {
         self.fleet[0].client().post(&format!("acme/plugins/{name}"), &body).expect("it sets");
     }
 
-    /// Adds a certificate on the first node. Unless the fields say otherwise, all nodes share it, and it is
-    /// for `NAME.example.test`.
+    /// Adds a certificate through the first node. By default it is shared by all nodes and covers
+    /// `NAME.example.test`.
     #[track_caller]
     pub fn add(&self, name: &str, fields: Value) {
         let usual = json!({
@@ -187,7 +191,8 @@ impl Site {
         self.fleet[0].set_cert(name, merged([usual, fields]));
     }
 
-    /// The command by which certbot gets a certificate on the first node, with all its files in `folder`.
+    /// Returns a certbot command that obtains a certificate on the first node and keeps all its
+    /// files in `folder`.
     pub fn certbot(&self, directory: &str, folder: &Path, name: &str) -> Command {
         let mut command = Command::new("certbot");
         command.args(["certonly", "--standalone", "-n", "--server", directory, "-d", name]);
@@ -201,7 +206,7 @@ impl Site {
     }
 }
 
-/// One object of all fields. A later one wins.
+/// Merges JSON objects. Later fields override earlier ones.
 fn merged<const N: usize>(objects: [Value; N]) -> Value {
     Value::Object(objects.iter().filter_map(Value::as_object).flat_map(Clone::clone).collect())
 }

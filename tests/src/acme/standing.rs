@@ -1,4 +1,4 @@
-//! What a test asks an agent about certificates.
+//! Test helpers that configure certificates and wait for their status.
 
 use std::fmt::Debug;
 use std::thread;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::Agent;
 use crate::patience::{LATER, eventually};
 
-/// The pause between two looks. Orders need the processor more than the test does.
+/// Interval between polls, long enough to leave the CPU to the orders.
 const PAUSE: Duration = Duration::from_millis(60);
 
 impl Agent {
@@ -20,7 +20,7 @@ impl Agent {
         self.client().post(&format!("certs/{name}"), &json!({"fields": fields})).expect("it sets");
     }
 
-    /// Asks for a new certificate.
+    /// Requests a renewal.
     #[track_caller]
     pub fn renew(&self, name: &str) {
         self.client()
@@ -28,13 +28,13 @@ impl Agent {
             .expect("it asks");
     }
 
-    /// How a certificate stands, once this agent knows of it.
+    /// Waits until this agent knows the certificate, and returns its status.
     #[track_caller]
     pub fn cert(&self, name: &str) -> Cert {
         self.cert_when(name, "is known", |_| true)
     }
 
-    /// Waits until a certificate stands so.
+    /// Waits until the status of a certificate satisfies the predicate.
     #[track_caller]
     pub fn cert_when(&self, name: &str, what: &str, right: impl Fn(&Cert) -> bool) -> Cert {
         watch(&format!("{name} {what} on {}", self.name()), LATER, || {
@@ -60,7 +60,7 @@ impl Agent {
         })
     }
 
-    /// Waits until a certificate is in this state, for a reason that holds these words.
+    /// Waits until a certificate is in `state`, with a reason that contains `words`.
     #[track_caller]
     pub fn troubled(&self, name: &str, state: CertState, words: &str) -> Cert {
         self.cert_when(name, &format!("is {state:?} with {words:?}"), |cert| {
@@ -69,12 +69,13 @@ impl Agent {
     }
 }
 
-/// The serial number of the first instance of a certificate; empty where none is issued.
+/// Returns the serial number of a certificate's first instance, or an empty string if none is
+/// issued.
 pub fn serial(cert: &Cert) -> &str {
     cert.instances.first().and_then(|it| it.leaf.as_ref()).map_or("", |leaf| &leaf.serial)
 }
 
-/// As [`eventually`], for looks that cost much.
+/// Like [`eventually`], but polls less often, for expensive checks.
 #[track_caller]
 pub fn watch<T, E: Debug>(
     what: &str,

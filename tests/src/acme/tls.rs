@@ -1,4 +1,4 @@
-//! Certificates as a client sees them, with a real verifier.
+//! A TLS client that inspects server certificates with a real verifier.
 
 use std::io;
 use std::net::{Ipv4Addr, TcpStream};
@@ -14,15 +14,15 @@ use crate::netlab::Namespace;
 use crate::pages::Secure;
 use crate::patience::LATER;
 
-/// A connection to a server whose chain was verified.
+/// A TLS connection to a server whose chain has been verified.
 #[derive(Debug)]
 pub struct Visit(Secure);
 
 impl Visit {
-    /// Connects to a port of a host, and verifies the server for this name with these roots in PEM.
+    /// Connects to `port` on `host` and verifies the server for `name` against the PEM `roots`.
     ///
     /// # Errors
-    /// What the network or the verifier says.
+    /// If the connection or the verification fails.
     pub fn to(host: &Namespace, port: u16, name: &str, roots: &str) -> io::Result<Self> {
         let mut store = RootCertStore::empty();
         store.add_parsable_certificates(CertificateDer::pem_slice_iter(roots.as_bytes()).flatten());
@@ -36,34 +36,34 @@ impl Visit {
         Ok(Self(StreamOwned::new(tls, stream)))
     }
 
-    /// The serial number of the server's certificate.
+    /// Returns the serial number of the server's certificate.
     pub fn serial(&self) -> String {
         Issued::of(&self.0.conn.peer_certificates().expect("the handshake is over")[0]).serial
     }
 
-    /// Sends a request, and reads its reply.
+    /// Sends a request and reads the response.
     pub fn ask(&mut self, request: &Message) -> io::Result<Message> {
         request.ask(&mut self.0)
     }
 
-    /// Asks with GET.
+    /// Sends a GET request.
     pub fn get(&mut self, path: &str) -> io::Result<Message> {
         self.ask(&Message::request("GET", path, ""))
     }
 }
 
-/// What a certificate says.
+/// The fields of a certificate that tests check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issued {
-    /// Its serial number, in lower-case hex without leading zero bytes.
+    /// The serial number, in lowercase hex without leading zero bytes.
     pub serial: String,
-    /// Its SubjectPublicKeyInfo, in hex.
+    /// The SubjectPublicKeyInfo, in hex.
     pub key: String,
-    /// The size of that key.
+    /// The key size in bits.
     pub key_bits: usize,
-    /// When it begins, in milliseconds since 1970.
+    /// Start of validity, in milliseconds since the Unix epoch.
     pub from_ms: u64,
-    /// When it ends.
+    /// End of validity, in milliseconds since the Unix epoch.
     pub until_ms: u64,
 }
 

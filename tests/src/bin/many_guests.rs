@@ -1,4 +1,5 @@
-//! What guests cost: the tree and the page of a large Data Center, the way of a change, keepers, and real engines at rest.
+//! Benchmarks guests: the tree and the guest list of a large cluster, change propagation, inventory
+//! replication, and idle cost with real engines.
 
 use std::time::{Duration, Instant};
 use std::{fs, thread};
@@ -12,16 +13,17 @@ use peerage_tests::process::{cpu_seconds, rss_bytes};
 use peerage_tests::sim::keepers::cost;
 use peerage_tests::{Agent, Browser, Fleet};
 
-/// How many guests each node has.
+/// Number of guests per node.
 const GUESTS: usize = 50;
 
-/// Measures what guests cost. Real engines are measured where the tests on real hosts can run.
+/// Measure the cost of guests. Real engines are included if this machine can run the real-host
+/// tests.
 #[derive(Parser)]
 struct Options {
-    /// How many agents run, each with a dockerd of 50 containers that are only names
+    /// Number of agents, each with a mock dockerd of 50 containers
     #[arg(long, default_value_t = 100)]
     nodes: usize,
-    /// For how many seconds idle agents are looked at
+    /// Duration of the idle measurement, in seconds
     #[arg(long, default_value_t = 60)]
     idle: u64,
 }
@@ -56,7 +58,7 @@ fn large(nodes: usize) {
     let fleet = Fleet::found_of(
         engines.iter().enumerate().map(|(at, it)| it.agent(&format!("pve-{}", at + 1))).collect(),
     );
-    // The joins are over, and all keepers have their copies.
+    // Wait until the joins are over and all inventories are replicated.
     thread::sleep(Duration::from_secs(20));
     let all = nodes * GUESTS;
     let tree = |agent: &Agent| {
@@ -98,7 +100,8 @@ fn large(nodes: usize) {
     }
 }
 
-/// The time until the last byte of an answer, and the answer. Reading it as JSON would count the bench's own time.
+/// Returns the time to the last byte of a response, and the response. It is not parsed, to exclude
+/// the benchmark's own time.
 fn timed(agent: &Agent, path: &str) -> (Duration, String) {
     use std::io::{Read as _, Write as _};
     let mut stream =
@@ -122,7 +125,7 @@ fn simulated() {
     }
 }
 
-/// Two hosts side by side: one has a guest in each engine, and on the other guests are off.
+/// Compares two real hosts: one with a guest in each engine, and one with guests turned off.
 fn real(kit: &Kit, idle: Duration) {
     let site = Site::founded(kit, 2);
     let (host, other) = (&site[0], &site[1]);
@@ -165,7 +168,7 @@ fn real(kit: &Kit, idle: Duration) {
     }
 }
 
-/// The process of the hands, as this machine numbers it.
+/// Returns the process ID of the host's helper, in this machine's PID namespace.
 fn hands(host: &Host) -> u32 {
     let group =
         fs::read_to_string(format!("/proc/{}/cgroup", host.agent())).expect("the agent runs");

@@ -1,5 +1,5 @@
-//! The control groups of a host. Its init needs a group of its own in every hierarchy that systemd
-//! uses, and by that group all of the host's processes are found and frozen together.
+//! The cgroups of a host. Its init needs its own cgroup in every hierarchy that systemd uses, which
+//! also lets tests find and freeze all of the host's processes.
 
 use std::fs;
 use std::io;
@@ -12,13 +12,13 @@ use crate::patience::{POLL, SOON, eventually};
 /// Where control groups are mounted.
 const ROOT: &str = "/sys/fs/cgroup";
 
-/// How often the removal of a group is tried while its last processes end.
+/// Maximum number of attempts to remove a cgroup while its last processes exit.
 const ENDS_MAX: u32 = 500;
 
-/// The hierarchies in which a host needs a group, the unified one first.
+/// Returns the hierarchies in which a host needs a cgroup, the unified one first.
 ///
 /// # Errors
-/// This machine mounts them in no way that a host can use.
+/// If this machine has no usable cgroup hierarchy.
 pub(super) fn hierarchies() -> Result<Vec<PathBuf>, String> {
     let root = Path::new(ROOT);
     let (unified, named) = (root.join("unified"), root.join("systemd"));
@@ -29,7 +29,7 @@ pub(super) fn hierarchies() -> Result<Vec<PathBuf>, String> {
     } else {
         return Err(format!("no unified control groups under {ROOT}"));
     };
-    // What counts is whether this process may make a group.
+    // Check that this process is allowed to create a cgroup.
     let trial = found[0].join(super::kit::unique());
     fs::create_dir(&trial)
         .and_then(|()| fs::remove_dir(&trial))
@@ -37,8 +37,8 @@ pub(super) fn hierarchies() -> Result<Vec<PathBuf>, String> {
     Ok(found)
 }
 
-/// The groups of one host. Dropping them takes them away; their processes must have ended, or be
-/// about to.
+/// The cgroups of one host, removed on drop. Their processes must have exited or be exiting by
+/// then.
 #[derive(Debug)]
 pub struct Groups {
     /// One in each hierarchy, the unified one first.
@@ -46,10 +46,10 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Makes groups of this name.
+    /// Creates a cgroup with this name in each hierarchy.
     ///
     /// # Panics
-    /// When this machine does not let us.
+    /// If that is not permitted.
     pub fn new(name: &str) -> Self {
         let hierarchies = hierarchies().expect("it was checked before");
         let folders: Vec<_> = hierarchies.iter().map(|root| root.join(name)).collect();
@@ -59,29 +59,29 @@ impl Groups {
         Self { folders }
     }
 
-    /// The files to which a process writes its id to enter.
+    /// Returns the `cgroup.procs` files, to which a process writes its PID to join.
     pub fn doors(&self) -> impl Iterator<Item = PathBuf> {
         self.folders.iter().map(|folder| folder.join("cgroup.procs"))
     }
 
-    /// The init of the host, once it is there.
+    /// Returns the PID of the host's init, once it has started.
     pub fn init(&self) -> Option<u32> {
         let name = |id: &u32| fs::read_to_string(format!("/proc/{id}/comm")).unwrap_or_default();
         let processes = self.processes("payload/init.scope");
         processes.into_iter().find(|id| name(id) == "systemd\n")
     }
 
-    /// The processes in a group of the host's own, such as that of a unit.
+    /// Returns the PIDs in a child cgroup, such as that of a unit.
     pub fn processes(&self, below: &str) -> Vec<u32> {
         let processes = fs::read_to_string(self.unified().join(below).join("cgroup.procs"));
         let processes = processes.unwrap_or_default();
         processes.lines().filter_map(|line| line.parse().ok()).collect()
     }
 
-    /// Stops or resumes all processes at once, and returns when they are.
+    /// Freezes or thaws all processes, and waits for that to take effect.
     ///
     /// # Panics
-    /// When that takes too long.
+    /// On timeout.
     pub fn freeze(&self, frozen: bool) {
         let (value, state) = if frozen { ("1", "frozen 1") } else { ("0", "frozen 0") };
         fs::write(self.unified().join("cgroup.freeze"), value).expect("a group can be frozen");
@@ -100,7 +100,7 @@ impl Groups {
 impl Drop for Groups {
     fn drop(&mut self) {
         for folder in &self.folders {
-            // The last processes of a host end after its init.
+            // A host's last processes may outlive its init.
             for _ in 0..ENDS_MAX {
                 if remove(folder).is_ok() {
                     break;
@@ -111,7 +111,7 @@ impl Drop for Groups {
     }
 }
 
-/// Removes a group and those in it.
+/// Removes a cgroup and its children.
 fn remove(folder: &Path) -> io::Result<()> {
     if !folder.exists() {
         return Ok(());

@@ -1,5 +1,5 @@
-//! What a host stores on: its root, which is the shared image with the host's own changes over it,
-//! and a volume for the agent's data that can lose its power or be full.
+//! A host's storage: an overlay root on the shared image, and a data volume that can simulate a
+//! power cut or a full disk.
 
 use std::fs::{self, File};
 use std::os::fd::AsFd;
@@ -12,20 +12,21 @@ use rustix::ioctl::{self, opcode};
 use super::kit::system;
 use crate::patience::POLL;
 
-/// How often an unmount is tried: a host that has just ended holds the mount for a while.
+/// Maximum number of unmount attempts. A host that has just exited keeps the mount busy for a
+/// while.
 const UNMOUNTS_MAX: u32 = 500;
 
-/// The root of a host. Dropping it unmounts it.
+/// A host's root file system, unmounted on drop.
 #[derive(Debug)]
 pub struct Disk {
     root: PathBuf,
 }
 
 impl Disk {
-    /// Lays a host's own layer in `folder` over the image.
+    /// Mounts an overlay on `image`, with its upper layer in `folder`.
     ///
     /// # Panics
-    /// When it cannot be mounted.
+    /// If the mount fails.
     pub fn over(image: &Path, folder: &Path) -> Self {
         let [upper, work, root] = ["upper", "work", "root"].map(|name| folder.join(name));
         for made in [&upper, &work, &root] {
@@ -41,7 +42,7 @@ impl Disk {
         Self { root }
     }
 
-    /// Where it is mounted.
+    /// Returns the mount point.
     pub fn root(&self) -> &Path {
         &self.root
     }
@@ -53,7 +54,7 @@ impl Drop for Disk {
     }
 }
 
-/// A file system of its own, in a file. Dropping it unmounts it.
+/// A loop-mounted ext4 file system, unmounted on drop.
 #[derive(Debug)]
 pub struct Volume {
     image: PathBuf,
@@ -61,10 +62,10 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// Makes a file system of this size in `folder` and mounts it.
+    /// Creates a file system of this size in `folder` and mounts it.
     ///
     /// # Panics
-    /// When it cannot be made.
+    /// If that fails.
     pub fn new(folder: &Path, megabytes: u64) -> Self {
         let (image, mounted) = (folder.join("volume.ext4"), folder.join("volume"));
         let file = File::create(&image).expect("a folder of the test can be written");
@@ -76,13 +77,13 @@ impl Volume {
         volume
     }
 
-    /// Where it is mounted.
+    /// Returns the mount point.
     pub fn path(&self) -> &Path {
         &self.mounted
     }
 
-    /// Ends all writing in this instant, as a power cut does: what was not synced is lost. Nothing
-    /// works on it until [`Volume::restore`].
+    /// Shuts the file system down like a power cut: unsynced data is lost. All I/O fails until
+    /// [`Volume::restore`].
     #[allow(unsafe_code)]
     pub fn cut(&self) {
         /// `EXT4_IOC_SHUTDOWN`, without writing the file system's own journal first.
@@ -97,10 +98,10 @@ impl Volume {
         done.expect("a file system can be shut down");
     }
 
-    /// Mounts it again, with what had reached it. The host must be off.
+    /// Remounts the volume with the data that had reached the disk. The host must be off.
     ///
     /// # Panics
-    /// When what is left cannot be mounted.
+    /// If the mount fails.
     pub fn restore(&mut self) {
         unmount(&self.mounted);
         // Other hosts may still hold the mount, which keeps the file system that was shut down

@@ -5,25 +5,25 @@ use serde_json::Value;
 use super::host::Host;
 use crate::patience::{LATER, until};
 
-/// An engine, and the lines of shell that work on its guest `one` behind the agent's back.
+/// A real engine, with shell commands that manage its test guest without going through the agent.
 #[derive(Debug, Clone, Copy)]
 pub struct RealEngine {
-    /// Its word.
+    /// The engine's name.
     pub word: &'static str,
-    /// What the agent calls the guest.
+    /// The guest's name as the agent reports it.
     pub guest: &'static str,
-    /// Makes the guest, and starts it.
+    /// Creates and starts the guest.
     pub make: &'static str,
-    /// Prints the guest's first process.
+    /// Prints the PID of the guest's init process.
     pub pid: &'static str,
-    /// Prints its id and the engine's word for its state.
+    /// Prints the guest's ID and its state as the engine reports it.
     pub told: &'static str,
 }
 
-/// Runs a command as the user ada, who has a rootless Podman.
+/// A shell function that runs a command as the user ada, who has a rootless Podman.
 const AS_ADA: &str = "ada() { systemd-run -q --pipe --wait --uid=ada -p KillMode=process -E XDG_RUNTIME_DIR=/run/user/1000 \"$@\"; }";
 
-/// All engines that run in a host that is a container.
+/// All engines that can run inside a container host.
 pub const ENGINES: [RealEngine; 7] = [
     RealEngine {
         word: "docker",
@@ -84,14 +84,14 @@ pub const ENGINES: [RealEngine; 7] = [
 ];
 
 impl Host {
-    /// Runs one of the lines of a [`RealEngine`].
+    /// Runs one of the commands of a [`RealEngine`].
     #[track_caller]
     pub fn at_engine(&self, line: &str) -> String {
         self.shell(&format!("{AS_ADA}; {line}"))
     }
 
-    /// Waits until the first process of an engine's container has set its traps, and sleeps. The kernel
-    /// drops a signal that such a process does not handle yet (pid_namespaces(7)).
+    /// Waits until the container's init has installed its signal handlers and is sleeping. The
+    /// kernel drops signals that a PID 1 does not handle yet (pid_namespaces(7)).
     #[track_caller]
     pub fn awaits_signals(&self, engine: RealEngine) {
         let sleeps = || self.at_engine(&format!("pgrep -c -x -P $({}) sleep || true", engine.pid));
@@ -105,13 +105,13 @@ impl Host {
         self.shell(&format!("printf \"[guests]\\npower = {all}\\n\" >>/etc/peerage/hands.toml"));
     }
 
-    /// A guest as this host's agent shows it; null where it shows none.
+    /// Returns a guest as listed by this host's agent, or null if it is not listed.
     pub fn guest(&self, engine: &str, name: &str) -> Value {
         let listed = self.client().get(&format!("guests?target=engine:{engine}+name:{name}"));
         listed.unwrap_or_default()[0].clone()
     }
 
-    /// Waits until this host's agent shows a guest so.
+    /// Waits until a guest, as listed by this host's agent, satisfies the predicate.
     #[track_caller]
     pub fn shows(&self, engine: &str, name: &str, right: impl Fn(&Value) -> bool) -> Value {
         until(

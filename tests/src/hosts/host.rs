@@ -1,4 +1,4 @@
-//! One host: a Linux with systemd as its first process, on which the package can be installed.
+//! A Linux container with systemd as PID 1, on which the package can be installed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,25 +20,25 @@ use crate::command::{self, Ran};
 use crate::netlab::Namespace;
 use crate::patience::{LATER, SOON, eventually};
 
-/// The agent's data, where every installed agent has it.
+/// The data directory of an installed agent.
 const DATA: &str = "/var/lib/peerage";
 
-/// Where a host finds the package.
+/// The path of the package inside a host.
 const PACKAGE: &str = "/srv/peerage.deb";
 
-/// How the container says that its host asked for a reboot.
+/// The exit code with which systemd-nspawn reports a reboot.
 const REBOOT: i32 = 133;
 
-/// How long a command on a host may take, in seconds.
+/// Timeout for a command on a host, in seconds.
 const COMMAND_SECONDS: &str = "120";
 
-/// How long a host may take to go down in good order.
+/// Timeout for a clean shutdown.
 const SHUTDOWN_BOUND: Duration = Duration::from_secs(60);
 
-/// How many lines of its journal a host shows when its test fails.
+/// Number of journal lines printed when a test fails.
 const JOURNAL_LINES: &str = "40";
 
-/// What a host needs to run guests itself.
+/// The systemd-nspawn options that a host needs to run guests.
 const FOR_ENGINES: [&str; 5] = [
     "--capability=all",
     "--system-call-filter=@keyring",
@@ -47,15 +47,15 @@ const FOR_ENGINES: [&str; 5] = [
     "--bind=/dev/net/tun",
 ];
 
-/// The folders in which engines lay overlays. These cannot lie on the overlay of the host's root.
+/// Directories in which engines create overlay mounts, which cannot be on the host's overlay root.
 const LAYERED: [&str; 3] = ["/var/lib/containers", "/var/lib/docker", "/home"];
 
-/// A host. It may be on or off; dropping it takes it away.
+/// A host, powered on or off. It is destroyed on drop.
 #[derive(Debug)]
 pub struct Host {
     name: String,
     machine: String,
-    /// The container, and the host's own first process in it.
+    /// The systemd-nspawn process. `init` is the PID of systemd inside it.
     container: Option<Child>,
     init: Option<u32>,
     namespace: Arc<Namespace>,
@@ -68,10 +68,10 @@ pub struct Host {
 }
 
 impl Host {
-    /// A host that is off, with the network of this namespace.
+    /// Creates a powered-off host in this network namespace.
     ///
     /// # Panics
-    /// When its disk cannot be made.
+    /// If its disk cannot be created.
     pub fn new(kit: &Kit, name: &str, namespace: Arc<Namespace>) -> Self {
         let home = tempfile::Builder::new().prefix("peerage-host-").tempdir();
         let home = home.expect("a temporary folder can be made");
@@ -94,37 +94,37 @@ impl Host {
         }
     }
 
-    /// Keeps the agent's data on a file system of its own, from the next boot on.
+    /// Puts the agent's data on a separate volume from the next boot on.
     pub fn with_volume(&mut self, megabytes: u64) {
         self.volume = Some(Volume::new(self.home.path(), megabytes));
     }
 
-    /// The name of the host and of its node.
+    /// Returns the host name, which is also the node name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The file system of the agent's data.
+    /// Returns the volume with the agent's data.
     ///
     /// # Panics
-    /// When it has none.
+    /// If the host has none.
     pub fn volume(&self) -> &Volume {
         self.volume.as_ref().expect("the test gave it one")
     }
 
-    /// A path on the host, as this process reaches it.
+    /// Translates a path on the host to one that this process can open.
     pub fn path(&self, path: &str) -> PathBuf {
         self.disk.root().join(path.trim_start_matches('/'))
     }
 
-    /// Switches it on, and returns before it is up.
+    /// Powers the host on without waiting for it to boot.
     ///
-    /// The thread that does so must outlive it: the host dies with that thread.
+    /// The host is killed when the calling thread exits, so that thread must outlive it.
     pub fn power_on(&mut self) {
         assert!(self.container.is_none(), "{} is on", self.name);
         let console = fs::File::options().create(true).append(true).open(self.console());
         let console = console.expect("a folder of the test can be written");
-        // The shell enters the groups before it becomes the container.
+        // The shell joins the cgroups before it execs systemd-nspawn.
         let enter: Vec<_> =
             self.groups.doors().map(|d| format!("echo $$ >{}", d.display())).collect();
         let mut container = Command::new("sh");
@@ -160,10 +160,10 @@ impl Host {
         self.container = Some(container.spawn().expect("a shell starts"));
     }
 
-    /// Waits until it is up.
+    /// Waits until the host has booted.
     ///
     /// # Panics
-    /// When it does not come up.
+    /// On timeout.
     pub fn up(&mut self) {
         let init = eventually(&format!("{} boots", self.name), LATER, || {
             let init = self
@@ -173,14 +173,14 @@ impl Host {
             init.ok_or_else(|| fs::read_to_string(self.console()).unwrap_or_default())
         });
         self.init = Some(init);
-        // The command ends with 1 where a unit failed. The test decides whether a unit may fail.
+        // This exits with 1 if a unit failed. Each test decides whether that is acceptable.
         self.run(&["systemctl", "is-system-running", "--wait"]);
     }
 
-    /// Reboots it in good order, and returns before it is up again.
+    /// Reboots the host cleanly, without waiting for it to boot again.
     ///
     /// # Panics
-    /// When it does not go down.
+    /// If it does not shut down.
     pub fn reboot(&mut self) {
         self.run(&["systemctl", "--no-block", "reboot"]).exits(0);
         let ended = self.off();
@@ -188,8 +188,8 @@ impl Host {
         self.power_on();
     }
 
-    /// Takes its power away: no process of it does anything more, and of its volume, if it has
-    /// one, only what was synced is left.
+    /// Simulates a power cut: all processes stop at once, and the volume, if any, keeps only synced
+    /// data.
     pub fn power_cut(&mut self) {
         // The processes stop before the disk does. A sync that is under way when ext4 is shut down may
         // succeed though its data is lost, and no program outlives a real power cut to see that.
@@ -205,30 +205,30 @@ impl Host {
         }
     }
 
-    /// Stops all of its processes at once, as the kernel of a paused machine.
+    /// Freezes all processes, like a paused virtual machine.
     pub fn freeze(&self) {
         self.groups.freeze(true);
     }
 
-    /// Lets a frozen host go on.
+    /// Resumes a frozen host.
     pub fn thaw(&self) {
         self.groups.freeze(false);
     }
 
-    /// Runs a command on it, as root.
+    /// Runs a command on the host as root.
     pub fn run(&self, command: &[&str]) -> Ran {
         self.run_with(command, "")
     }
 
-    /// As [`Host::run`], with this on standard input.
+    /// Like [`Host::run`], with `stdin` as standard input.
     pub fn run_with(&self, command: &[&str], stdin: &str) -> Ran {
         Ran::run(&mut self.command(command), stdin)
     }
 
-    /// The command that [`Host::run`] runs.
+    /// Returns the command that [`Host::run`] runs.
     ///
     /// # Panics
-    /// When the host is off.
+    /// If the host is off.
     pub fn command(&self, command: &[&str]) -> Command {
         let init = self.init.unwrap_or_else(|| panic!("{} is off", self.name)).to_string();
         let mut enter = Command::new("timeout");
@@ -242,7 +242,7 @@ impl Host {
         enter
     }
 
-    /// Runs a line of shell on it, which must succeed, and returns what it printed.
+    /// Runs a shell command, which must succeed, and returns its output.
     #[track_caller]
     pub fn shell(&self, line: &str) -> String {
         self.run(&["sh", "-euc", line]).exits(0).stdout.trim_end().to_owned()
@@ -254,13 +254,13 @@ impl Host {
         self.run(&["dpkg", "--install", PACKAGE]).exits(0);
     }
 
-    /// What systemd says of the agent's unit.
+    /// Returns a systemd property of the agent's unit.
     #[track_caller]
     pub fn unit(&self, property: &str) -> String {
         self.shell(&format!("systemctl show --value --property {property} peerage"))
     }
 
-    /// The agent's process, as this machine numbers it.
+    /// Returns the agent's PID in this machine's PID namespace.
     #[track_caller]
     pub fn agent(&self) -> u32 {
         let inside = self.unit("MainPID");
@@ -278,35 +278,36 @@ impl Host {
         send(self.agent(), signal);
     }
 
-    /// What the agent's unit wrote to the journal since this host first booted; `options` narrow
-    /// it down.
+    /// Returns the journal of the agent's unit since the first boot. `options` are passed to
+    /// journalctl.
     pub fn journal(&self, options: &[&str]) -> String {
         let read = ["journalctl", "--unit=peerage", "--no-pager", "--quiet", "--output=cat"];
         self.run(&[&read, options].concat()).stdout
     }
 
-    /// The command line on it: `peerage ARGS`.
+    /// Runs `peerage ARGS` on the host.
     pub fn cli(&self, args: &[&str]) -> Ran {
         self.run(&[&["peerage"], args].concat())
     }
 
-    /// A client of its agent, as root.
+    /// Returns an API client for the host's agent, as root.
     ///
     /// # Panics
-    /// When the host is off.
+    /// If the host is off.
     pub fn client(&self) -> Client {
         let init = self.init.unwrap_or_else(|| panic!("{} is off", self.name));
         Client::new(seen_by(init).join("run/peerage/peerage.sock"))
     }
 
-    /// Waits until its agent answers.
+    /// Waits until the agent responds.
     #[track_caller]
     pub fn answers(&self) {
         let client = self.client();
         eventually(&format!("{} answers", self.name), SOON, || client.get("status"));
     }
 
-    /// The state of a member as its agent sees it; empty where it knows none of this name.
+    /// Returns the state of a member as seen by this host's agent, or an empty string if it is
+    /// unknown.
     pub fn state_of(&self, name: &str) -> String {
         let members = self.client().get("members").unwrap_or_default();
         let members = members.as_array().map(Vec::as_slice).unwrap_or_default();
@@ -314,28 +315,29 @@ impl Host {
         member.and_then(|member| member["state"].as_str()).unwrap_or_default().to_owned()
     }
 
-    /// Sets fields of a document; returns once they are on its disk.
+    /// Sets fields of a document, and returns once they are on the host's disk.
     ///
     /// # Errors
-    /// What its agent says.
+    /// If the request fails.
     pub fn set(&self, path: &str, fields: Value) -> Result<Value, Failure> {
         self.client().patch(&format!("settings/{path}"), &json!({ "set": fields }))
     }
 
-    /// The fields of a document; `null` where there is none, or the agent does not answer.
+    /// Returns the fields of a document, or `null` if it does not exist or the agent does not
+    /// respond.
     pub fn fields(&self, path: &str) -> Value {
         let document = self.client().get(&format!("settings/{path}"));
         document.map(|document| document["fields"].clone()).unwrap_or_default()
     }
 
-    /// The events that its agent still knows, oldest first.
+    /// Returns the events that the agent retains, oldest first.
     #[track_caller]
     pub fn events(&self) -> Vec<Value> {
         let told = self.cli(&["events", "--json"]).exits(0).stdout;
         told.lines().map(|line| serde_json::from_str(line).expect("an event is JSON")).collect()
     }
 
-    /// The messages of its events of a kind about a node.
+    /// Returns the messages of the events of this kind about `node`.
     #[track_caller]
     pub fn told(&self, kind: &str, node: &str) -> Vec<String> {
         let events = self.events().into_iter();
@@ -372,7 +374,7 @@ impl Drop for Host {
         if let Some(mut container) = self.container.take() {
             kill(&mut container);
         }
-        // What the container keeps for tools that talk with it.
+        // Remove the mount propagation directory that systemd-nspawn leaves behind.
         let _ = fs::remove_dir_all(format!("/run/systemd/nspawn/propagate/{}", self.machine));
     }
 }
@@ -382,7 +384,7 @@ fn kill(container: &mut Child) {
     let _ = container.wait();
 }
 
-/// The root of the file system that a process sees.
+/// Returns the root directory as seen by `process`.
 fn seen_by(process: u32) -> PathBuf {
     Path::new("/proc").join(process.to_string()).join("root")
 }

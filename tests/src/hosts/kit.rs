@@ -1,4 +1,4 @@
-//! What must be there before hosts can be booted.
+//! The prerequisites for booting real hosts.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -8,18 +8,20 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use super::cgroup::hierarchies;
 use crate::skip::{missing, require_programs, skipped};
 
-/// The variables that name the package to install, and the image to boot (see `.ci/host-image`).
+/// Environment variable with the path of the package. `IMAGE` names the image to boot (see
+/// `.ci/host-image`).
 const PACKAGE: &str = "PEERAGE_DEB";
 const IMAGE: &str = "PEERAGE_HOST_IMAGE";
 
-/// The variable that names the image with engines of guests (see `.ci/host-image`).
+/// Environment variable with the path of the image that contains guest engines (see
+/// `.ci/host-image`).
 const ENGINES_IMAGE: &str = "PEERAGE_ENGINES_IMAGE";
 
-/// The programs that make a host.
+/// The programs required to run a host.
 const TOOLS: &[&str] =
     &["systemd-nspawn", "nsenter", "ip", "nft", "mount", "mkfs.ext4", "dpkg-deb"];
 
-/// An image, a package, and a machine that can put them to use.
+/// A host image and a package, on a machine that is able to boot them.
 #[derive(Debug, Clone)]
 pub struct Kit {
     image: PathBuf,
@@ -28,10 +30,11 @@ pub struct Kit {
 }
 
 impl Kit {
-    /// What this machine offers. `None` where hosts cannot be booted here, which is then said.
+    /// Checks the prerequisites. Prints a skip notice and returns `None` if this machine cannot
+    /// boot hosts.
     ///
     /// # Panics
-    /// When the package, the image or a tool is missing.
+    /// If the package, the image or a tool is missing.
     pub fn here() -> Option<Self> {
         let (Some(package), Some(image)) = (env::var_os(PACKAGE), env::var_os(IMAGE)) else {
             missing(&format!("{PACKAGE} and {IMAGE}, as .ci/run sets them"));
@@ -44,8 +47,8 @@ impl Kit {
         Some(Self { image: image.into(), package: package.into(), has_engines: false })
     }
 
-    /// As [`here`](Self::here), for hosts with Docker, Podman, libvirt, LXC, LXD and machined. These hosts have all
-    /// capabilities.
+    /// Like [`here`](Self::here), for hosts with Docker, Podman, libvirt, LXC, LXD and machined.
+    /// These hosts have all capabilities.
     pub fn with_engines() -> Option<Self> {
         let kit = Self::here()?;
         let Some(image) = env::var_os(ENGINES_IMAGE) else {
@@ -58,12 +61,12 @@ impl Kit {
         self.has_engines
     }
 
-    /// The folder that all hosts stand on.
+    /// Returns the base image directory that all hosts share.
     pub fn image(&self) -> &Path {
         &self.image
     }
 
-    /// The package that is tested.
+    /// Returns the package under test.
     pub fn package(&self) -> &Path {
         &self.package
     }
@@ -77,16 +80,16 @@ fn able() -> Result<(), String> {
     hierarchies().map(|_| ())
 }
 
-/// A name that no other test and no other process uses.
+/// Returns a name that is unique across tests and processes.
 pub(super) fn unique() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     format!("pt{}x{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Runs a command of the system to its end.
+/// Runs a system command to completion.
 ///
 /// # Panics
-/// When it fails, with what it said.
+/// If it fails. The message includes its stderr.
 #[track_caller]
 pub(super) fn system(program: &str, args: &[&str]) {
     let output = Command::new(program).args(args).stdin(Stdio::null()).output();

@@ -1,9 +1,9 @@
-//! Real hosts: systemd as process 1 with its journal, each in a container of its own, on a network
-//! of [`netlab`](crate::netlab). They install the package as an administrator would.
+//! Real hosts: containers with systemd as PID 1 and a journal, on a [`netlab`](crate::netlab)
+//! network. They install the package as an administrator would.
 //!
-//! A host boots in about a second, and can be rebooted, frozen, and lose its power. All hosts stand
-//! on one shared image, which none of them changes. Everything is named by the process that made
-//! it, and is taken away when it is dropped: mounts, control groups, processes.
+//! A host boots in about a second and can be rebooted, frozen or powered off abruptly. All hosts
+//! share one read-only image. Mounts, cgroups and processes are named after the test process and
+//! are removed on drop.
 
 mod cgroup;
 mod disk;

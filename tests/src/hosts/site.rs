@@ -12,7 +12,7 @@ use crate::fleet::DATA_CENTER;
 use crate::netlab::{Lab, Layout};
 use crate::patience::{LATER, eventually};
 
-/// Hosts `pve-1` to `pve-N`. It reads as a slice of them.
+/// Hosts `pve-1` to `pve-N`. Dereferences to a slice of hosts.
 #[derive(Debug)]
 pub struct Site {
     hosts: Vec<Host>,
@@ -21,7 +21,7 @@ pub struct Site {
 }
 
 impl Site {
-    /// Hosts that are off, with nothing installed.
+    /// Creates powered-off hosts with nothing installed.
     pub fn built(kit: &Kit, hosts: usize) -> Self {
         let network = Lab::build(Layout::of(hosts)).expect("who can boot hosts can connect them");
         let host =
@@ -29,14 +29,14 @@ impl Site {
         Self { hosts: (0..hosts).map(host).collect(), network }
     }
 
-    /// Hosts that run, with nothing installed.
+    /// Creates and boots hosts with nothing installed.
     pub fn booted(kit: &Kit, hosts: usize) -> Self {
         let mut site = Self::built(kit, hosts);
         site.power_on();
         site
     }
 
-    /// Hosts that run the agent in one Data Center, founded by the first.
+    /// Creates and boots hosts, installs the package, and forms a cluster.
     pub fn founded(kit: &Kit, hosts: usize) -> Self {
         let mut site = Self::built(kit, hosts);
         site.power_on();
@@ -44,13 +44,13 @@ impl Site {
         site
     }
 
-    /// Switches all on, and waits until they are up.
+    /// Powers all hosts on and waits until they have booted.
     pub fn power_on(&mut self) {
         self.hosts.iter_mut().for_each(Host::power_on);
         self.hosts.iter_mut().for_each(Host::up);
     }
 
-    /// Installs the package on all, founds with the first, and lets the others join.
+    /// Installs the package on all hosts, creates a cluster on the first, and joins the others.
     pub fn found(&self) {
         self.at_once(Host::install);
         self[0].cli(&["create", DATA_CENTER]).exits(0);
@@ -63,7 +63,7 @@ impl Site {
         self.all_see_all();
     }
 
-    /// Does the same on all hosts at the same time.
+    /// Runs `act` on all hosts concurrently.
     pub fn at_once(&self, act: impl Fn(&Host) + Sync) {
         thread::scope(|scope| {
             for host in &self.hosts {
@@ -72,12 +72,12 @@ impl Site {
         });
     }
 
-    /// The network that they share.
+    /// Returns the shared network.
     pub fn network(&mut self) -> &mut Lab {
         &mut self.network
     }
 
-    /// Waits until every host sees every other one, and no more, alive.
+    /// Waits until every host sees exactly the site's members, all alive.
     #[track_caller]
     pub fn all_see_all(&self) {
         eventually("all see all alive", LATER, || {
@@ -91,12 +91,12 @@ impl Site {
         });
     }
 
-    /// Waits until all others see a member in one of these states.
+    /// Waits until all other hosts see member `name` in one of `states`.
     #[track_caller]
     pub fn all_see(&self, name: &str, states: &[&str], bound: Duration) {
         eventually(&format!("all see {name} {}", states.join(" or ")), bound, || {
             self.each(|host| {
-                // The host that is looked at may not be able to answer.
+                // The host in question may be unable to respond.
                 if host.name() == name {
                     return Ok(());
                 }
@@ -117,8 +117,8 @@ impl Site {
         });
     }
 
-    /// Looks at each host, and returns the names of those that are not as expected, with what was
-    /// seen.
+    /// Checks each host. On failure, returns the name and the observed value of each one that
+    /// failed.
     fn each(&self, look: impl Fn(&Host) -> Result<(), Value>) -> Result<(), Vec<Value>> {
         let named = |host: &Host| look(host).err().map(|seen| json!([host.name(), seen]));
         let wrong: Vec<_> = self.hosts.iter().filter_map(named).collect();

@@ -1,4 +1,4 @@
-//! What a lab consists of, and the commands that build it.
+//! The topology of a lab, and the `ip` commands that build it.
 
 use std::fmt::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -6,58 +6,58 @@ use std::sync::Arc;
 
 use super::namespace::Namespace;
 
-/// The most hosts of a lab: their numbers are the last two bytes of their addresses.
+/// Maximum number of hosts. A host's number is the last two bytes of its addresses.
 const HOSTS_MAX: usize = 1_000;
 
-/// Up to so many hosts find each other as real hosts do. The kernel keeps 1,024 neighbours in all
-/// its namespaces together, so that in a larger lab hosts are told where their neighbours are.
+/// Largest lab that uses neighbour discovery. The kernel keeps 1,024 neighbour entries across all
+/// namespaces, so larger labs get static entries.
 const NEIGHBOURS_FOUND_MAX: usize = 16;
 
-/// The families of addresses that hosts have.
+/// The IP address families that hosts have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Families {
-    /// IPv4 alone.
+    /// IPv4 only.
     V4,
-    /// IPv6 alone.
+    /// IPv6 only.
     V6,
-    /// Both.
+    /// IPv4 and IPv6.
     Both,
 }
 
-/// How many hosts there are, on how many networks, with which addresses.
+/// The number of hosts and networks in a lab, and their address families.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
-    /// How many hosts.
+    /// Number of hosts.
     pub hosts: usize,
-    /// How many networks; each host has a port on every one.
+    /// Number of networks. Each host has a port on every one.
     pub networks: usize,
-    /// Which addresses.
+    /// The address families in use.
     pub families: Families,
 }
 
 impl Layout {
-    /// Hosts on one network, with IPv4 and IPv6.
+    /// Creates a layout with one dual-stack network.
     ///
     /// # Panics
-    /// Beyond 1,000 hosts.
+    /// If there are more than 1,000 hosts.
     pub fn of(hosts: usize) -> Self {
         assert!(hosts <= HOSTS_MAX, "a lab holds {HOSTS_MAX} hosts");
         Self { hosts, networks: 1, families: Families::Both }
     }
 
-    /// With as many networks.
+    /// Sets the number of networks.
     #[must_use]
     pub fn networks(self, networks: usize) -> Self {
         Self { networks, ..self }
     }
 
-    /// With these addresses.
+    /// Sets the address families.
     #[must_use]
     pub fn families(self, families: Families) -> Self {
         Self { families, ..self }
     }
 
-    /// The addresses of the host with this number, network by network.
+    /// Returns the addresses of the host with this number, by network.
     pub(super) fn addresses(&self, number: u16) -> Vec<IpAddr> {
         (0..self.networks).flat_map(|network| self.on(network, number)).collect()
     }
@@ -74,12 +74,12 @@ impl Layout {
         }
     }
 
-    /// The commands that build the bridges and the cables to the hosts.
+    /// Returns the commands that create the bridges and the veth pairs to the hosts.
     pub(super) fn switch_commands(&self, hosts: &[Arc<Namespace>]) -> String {
         let mut commands = String::from("link set lo up\n");
         for network in 0..self.networks {
-            // Without the tree protocol a port forwards at once; without snooping IPv6 finds its
-            // neighbours by multicast as on a plain switch.
+            // Without STP a port forwards immediately. Without multicast snooping, IPv6 neighbour
+            // discovery works as on a plain switch.
             line(
                 &mut commands,
                 format_args!(
@@ -102,12 +102,13 @@ impl Layout {
         commands
     }
 
-    /// The commands that bring a host's cards up, with their addresses.
+    /// Returns the commands that bring up a host's interfaces and assign their addresses.
     pub(super) fn host_commands(&self, number: u16) -> String {
         let mut commands = String::new();
         for network in 0..self.networks {
             if !self.on(network, number).into_iter().any(|address| address.is_ipv6()) {
-                // With a link-local address each host would ask all others for a router, again and again.
+                // With a link-local address, each host would keep sending router solicitations to
+                // all others.
                 line(&mut commands, format_args!("link set {} addrgenmode none", card(network)));
             }
             line(&mut commands, format_args!("link set {} up", card(network)));
@@ -116,7 +117,7 @@ impl Layout {
         commands
     }
 
-    /// The commands that give a host other addresses.
+    /// Returns the commands that replace a host's addresses.
     pub(super) fn renumber_commands(&self, number: u16) -> String {
         let mut commands = String::new();
         for network in 0..self.networks {
@@ -126,8 +127,8 @@ impl Layout {
         commands
     }
 
-    /// The commands that tell another host where this one is, which has this number; empty where
-    /// hosts find each other.
+    /// Returns the commands that add static neighbour entries for `host` on another host. Empty if
+    /// the lab uses neighbour discovery.
     pub(super) fn neighbour_commands(&self, host: usize, number: u16) -> String {
         let mut commands = String::new();
         if self.hosts > NEIGHBOURS_FOUND_MAX {
@@ -148,7 +149,7 @@ impl Layout {
 
     fn address_commands(&self, network: usize, number: u16, commands: &mut String) {
         for address in self.on(network, number) {
-            // An address is used at once: nobody else has it, so nobody needs to be asked.
+            // Skip duplicate address detection, since addresses are unique by construction.
             let (bits, at_once) = if address.is_ipv6() { (64, " nodad") } else { (16, "") };
             let card = card(network);
             line(commands, format_args!("addr add {address}/{bits} dev {card}{at_once}"));
@@ -156,32 +157,32 @@ impl Layout {
     }
 }
 
-/// The number with which the addresses of a host end at first.
+/// Returns the initial host part of a host's addresses.
 pub(super) fn first_number(host: usize) -> u16 {
     u16::try_from(host + 1).expect("hosts are bounded")
 }
 
-/// A host's port on a network's bridge.
+/// Returns the name of a host's port on a network's bridge.
 pub(super) fn port(network: usize, host: usize) -> String {
     format!("n{network}h{host}")
 }
 
-/// The commands that make a host's card send each packet by itself.
+/// Returns the commands that disable GSO on a host's interface.
 pub(super) fn unbatched_commands(network: usize) -> String {
     format!("link set {} gso_max_segs 1\n", card(network))
 }
 
-/// The commands that make a host's card take no larger packets than these.
+/// Returns the commands that set the MTU of a host's interface.
 pub(super) fn card_mtu_commands(network: usize, bytes: u32) -> String {
     format!("link set {} mtu {bytes}\n", card(network))
 }
 
-/// A host's own end of the cable into a network.
+/// Returns the name of a host's interface on a network.
 fn card(network: usize) -> String {
     format!("eth{network}")
 }
 
-/// The hardware address of that end.
+/// Returns the MAC address of a host's interface on a network.
 fn mac(network: usize, host: usize) -> String {
     let [high, low] = first_number(host).to_be_bytes();
     format!("02:77:00:{network:02x}:{high:02x}:{low:02x}")

@@ -1,12 +1,13 @@
-//! Hosts on networks that can be cut: each host a network namespace, each network a bridge.
+//! A network lab with fault injection: each host is a network namespace and each network is a
+//! bridge.
 //!
-//! A [`Lab`] holds as many hosts as its [`Layout`] says, each with a port on every network. The
-//! bridges stand in a namespace of their own, so that what goes wrong on the way ([`Trouble`])
-//! shows to the hosts as it does in life: by silence. Agents start in a host by [`Lab::agent`], and
-//! are talked with from outside, since a unix socket belongs to the file system.
+//! A [`Lab`] has the hosts that its [`Layout`] specifies, each with a port on every network. The
+//! bridges live in a separate namespace, so a fault ([`Trouble`]) looks to the hosts as it would in
+//! reality: packets silently disappear. [`Lab::agent`] creates an agent on a host. Tests reach it
+//! from outside, since Unix sockets belong to the file system.
 //!
-//! Namespaces have no names, only handles that this process holds: labs never meet, and the kernel
-//! takes them down with the process, however it ends.
+//! The namespaces are anonymous and held open only by this process. Labs therefore never collide,
+//! and the kernel removes them however the process ends.
 
 mod layout;
 mod namespace;
@@ -25,23 +26,24 @@ use crate::agent::Agent;
 use crate::patience::{POLL, SOON};
 use crate::skip::{require_programs, skipped};
 
-/// Hosts and networks. All goes with the value, but for agents that still run in it.
+/// A set of hosts and networks. Dropping it removes them, except for namespaces in which agents
+/// still run.
 #[derive(Debug)]
 pub struct Lab {
     layout: Layout,
-    /// Where the bridges stand.
+    /// The namespace of the bridges.
     switch: Arc<Namespace>,
     hosts: Vec<Arc<Namespace>>,
-    /// What the hosts' addresses end with, by host.
+    /// The host part of each host's addresses.
     numbers: Vec<u16>,
     troubles: Vec<Trouble>,
 }
 
 impl Lab {
-    /// A lab; where this machine cannot have one the test is said to be skipped.
+    /// Builds a lab. Prints a skip notice and returns `None` if this machine cannot have one.
     ///
     /// # Panics
-    /// When a lab could be begun here and then not be built.
+    /// If namespaces are available but the setup fails.
     pub fn built(layout: Layout) -> Option<Self> {
         match Self::build(layout) {
             Ok(lab) => Some(lab),
@@ -53,13 +55,13 @@ impl Lab {
         }
     }
 
-    /// A lab whose hosts reach each other.
+    /// Builds a lab in which all hosts reach each other.
     ///
     /// # Errors
-    /// [`LabError::Unavailable`] where this machine cannot have one.
+    /// [`LabError::Unavailable`] if this machine cannot have one.
     ///
     /// # Panics
-    /// When `ip` or `nft` is not installed.
+    /// If `ip` or `nft` is not installed.
     pub fn build(layout: Layout) -> Result<Self, LabError> {
         require_programs(&["ip", "nft"]);
         let switch = Namespace::new()?;
@@ -78,14 +80,14 @@ impl Lab {
         Ok(lab)
     }
 
-    /// Tells a host where the others are, where it does not find them itself.
+    /// Adds static neighbour entries on `host`, if the lab is too large for neighbour discovery.
     fn introduce(&self, host: usize) -> Result<(), LabError> {
         let others = self.numbers.iter().enumerate().filter(|(other, _)| *other != host);
         let commands = others.map(|(other, number)| self.layout.neighbour_commands(other, *number));
         self.hosts[host].ip(&commands.collect::<String>())
     }
 
-    /// Waits until the kernel has seen every cable plugged in: what is sent before is lost.
+    /// Waits until all links are up. Packets sent earlier would be lost.
     fn wait_for_cables(&self) -> Result<(), LabError> {
         let deadline = Instant::now() + SOON;
         while self.switch.cards_up()? < self.layout.hosts * self.layout.networks {
@@ -97,62 +99,59 @@ impl Lab {
         Ok(())
     }
 
-    /// How many hosts there are.
+    /// Returns the number of hosts.
     pub fn hosts(&self) -> usize {
         self.hosts.len()
     }
 
-    /// The network namespace of a host.
+    /// Returns the network namespace of a host.
     pub fn host(&self, host: usize) -> &Arc<Namespace> {
         &self.hosts[host]
     }
 
-    /// The addresses of a host, network by network, IPv4 first.
+    /// Returns the addresses of a host, by network, IPv4 first.
     pub fn addresses(&self, host: usize) -> Vec<IpAddr> {
         self.layout.addresses(self.numbers[host])
     }
 
-    /// An agent on a host, which does not run yet: `pve-1` on the first one. It listens at the
-    /// default address.
+    /// Creates an agent on a host, without starting it. The one on host 0 is named `pve-1`. It
+    /// listens on the default address.
     pub fn agent(&self, host: usize) -> Agent {
         Agent::named(&format!("pve-{}", host + 1)).in_network(&self.hosts[host])
     }
 
-    /// Lets something go wrong, beside what goes wrong already.
+    /// Injects a fault, in addition to the active ones.
     pub fn trouble(&mut self, trouble: Trouble) {
         self.troubles.push(trouble);
         self.apply();
     }
 
-    /// Splits the hosts: those of one side reach each other and nobody else. A host that is in no
-    /// side reaches all.
+    /// Partitions the network, so that hosts on different sides cannot reach each other. A host on
+    /// no side reaches all others.
     pub fn partition(&mut self, sides: &[&[usize]]) {
         self.trouble(Trouble::Split(sides.iter().map(|side| side.to_vec()).collect()));
     }
 
-    /// Ends all that [`Lab::trouble`] and [`Lab::partition`] began. Ports that were taken down stay
-    /// down.
+    /// Clears all faults from [`Lab::trouble`] and [`Lab::partition`]. Cut links stay down.
     pub fn heal(&mut self) {
         self.troubles.clear();
         self.apply();
     }
 
-    /// Pulls the cable of a host out of a network.
+    /// Takes a host's link to a network down.
     pub fn cut_link(&self, host: usize, network: usize) {
         self.set_port(host, network, "down");
     }
 
-    /// Puts the cable back in.
+    /// Brings a cut link back up.
     pub fn restore_link(&self, host: usize, network: usize) {
         self.set_port(host, network, "up");
     }
 
-    /// Makes a network lose all packets from and to a host that are larger than this, in bytes of
-    /// IP. They are lost without a word, as on a tunnel whose router tells nobody. The host itself
-    /// does not learn of it.
+    /// Creates an MTU black hole: IP packets to and from `host` that are larger than `bytes` are
+    /// dropped silently, without an ICMP error.
     pub fn narrow(&self, host: usize, network: usize, bytes: u32) {
-        // A batch of packets that a host hands over at once would pass as one packet, however
-        // large.
+        // Disable GSO, or a batch of packets would pass as one, whatever its size.
         for namespace in &self.hosts {
             let done = namespace.ip(&layout::unbatched_commands(network));
             done.expect("a card sends packet by packet");
@@ -162,17 +161,17 @@ impl Lab {
         done.expect("a port takes an MTU");
     }
 
-    /// Tells the host itself of the limit of [`Lab::narrow`], or that it is gone: the host's card
-    /// takes no larger packets, and says so to the program that sends one.
+    /// Sets the MTU of the host's own interface. Unlike with [`Lab::narrow`], a program that sends
+    /// a larger packet gets an error.
     pub fn narrow_card(&self, host: usize, network: usize, bytes: u32) {
         let done = self.hosts[host].ip(&layout::card_mtu_commands(network, bytes));
         done.expect("a card takes an MTU");
     }
 
-    /// Gives a host other addresses, which end with `number` in place of the one it had.
+    /// Changes the host part of a host's addresses to `number`.
     ///
     /// # Panics
-    /// When another host has that number.
+    /// If another host has that number.
     pub fn renumber(&mut self, host: usize, number: u16) {
         assert!(!self.numbers.contains(&number), "{number} is another host's");
         self.numbers[host] = number;

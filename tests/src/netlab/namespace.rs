@@ -1,4 +1,4 @@
-//! One network namespace, known by a handle alone.
+//! An anonymous network namespace, held open by a file descriptor.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -14,12 +14,12 @@ use std::thread;
 use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 
-/// Why there is no lab.
+/// A failure to set up a lab.
 #[derive(Debug)]
 pub enum LabError {
-    /// This machine, or this user, cannot have one.
+    /// This machine or user cannot create network namespaces.
     Unavailable(String),
-    /// A command of the lab's failed: its words.
+    /// A setup command failed with this message.
     Failed(String),
 }
 
@@ -34,17 +34,17 @@ impl std::fmt::Display for LabError {
     }
 }
 
-/// A network namespace. It lasts while this value, or a process in it, does.
+/// A network namespace. It exists as long as this value or any process in it.
 #[derive(Debug)]
 pub struct Namespace(File);
 
 impl Namespace {
-    /// A new namespace, with nothing in it but a loopback that is down.
+    /// Creates a namespace that contains only a loopback interface, which is down.
     ///
     /// # Errors
-    /// [`LabError::Unavailable`], mostly for want of root.
+    /// [`LabError::Unavailable`], usually because the caller is not root.
     pub fn new() -> Result<Arc<Self>, LabError> {
-        // A thread of its own moves, so that this process stays where it is.
+        // Unshare on a separate thread, so that the rest of the process keeps its namespace.
         let made = thread::spawn(Self::of_this_thread).join().expect("the thread does not panic");
         let unavailable = |error| LabError::Unavailable(format!("{error} (root is needed)"));
         made.map(|file| Arc::new(Self(file))).map_err(unavailable)
@@ -52,13 +52,13 @@ impl Namespace {
 
     #[allow(unsafe_code)]
     fn of_this_thread() -> io::Result<File> {
-        // SAFETY: what may not be unshared by one thread alone is its table of files; its network
-        // is the thread's own matter, and the thread ends after this.
+        // SAFETY: only unsharing the file descriptor table is unsafe for a single thread. The
+        // network namespace is per thread, and this thread exits afterwards.
         unsafe { unshare_unsafe(UnshareFlags::NEWNET) }?;
         File::open("/proc/thread-self/ns/net")
     }
 
-    /// Lets a command start inside. It keeps the file system and all else of this process.
+    /// Makes `command` start in this namespace. It keeps all other namespaces of this process.
     #[allow(unsafe_code)]
     pub fn enter(self: &Arc<Self>, command: &mut Command) {
         let namespace = self.clone();
@@ -68,18 +68,18 @@ impl Namespace {
         unsafe { command.pre_exec(move_in) };
     }
 
-    /// Shows a command, and nobody else, this file or folder at another path. What is written later
-    /// shows, too. Needs root.
+    /// Bind-mounts `path` at `seen_as` for this command only. Later writes are visible too.
+    /// Requires root.
     ///
     /// # Panics
-    /// When a path has a zero byte.
+    /// If a path contains a NUL byte.
     #[allow(unsafe_code)]
     pub fn show(command: &mut Command, path: &Path, seen_as: &Path) {
         let [path, seen_as] = [path, seen_as]
             .map(|path| CString::new(path.as_os_str().as_bytes()).expect("a path of a test"));
         let show = move || {
-            // SAFETY: the command is a process of one thread here, just forked, which shares its
-            // table of files with nobody.
+            // SAFETY: this runs in a freshly forked, single-threaded process, which does not share
+            // its file descriptor table.
             unsafe { unshare_unsafe(UnshareFlags::NEWNS) }?;
             let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
             mount_change(c"/", private)?;
@@ -90,7 +90,8 @@ impl Namespace {
         unsafe { command.pre_exec(show) };
     }
 
-    /// Runs this inside, on a thread of its own. A socket that it opens stays in the namespace.
+    /// Runs a closure in this namespace, on a separate thread. Sockets that it opens stay in the
+    /// namespace.
     pub fn within<T: Send>(&self, run: impl FnOnce() -> T + Send) -> T {
         thread::scope(|scope| {
             let inside = scope.spawn(|| {
@@ -101,15 +102,15 @@ impl Namespace {
         })
     }
 
-    /// Runs commands of `ip`, one per line.
+    /// Runs `ip` commands, one per line.
     ///
     /// # Errors
-    /// [`LabError::Failed`] with what it said.
+    /// [`LabError::Failed`] with the tool's error output.
     pub fn ip(self: &Arc<Self>, commands: &str) -> Result<(), LabError> {
         self.run("ip", &["-batch", "-"], commands).map(drop)
     }
 
-    /// How many of its cards are up, with a peer that is up too.
+    /// Counts the veth interfaces that are up at both ends.
     ///
     /// # Errors
     /// As [`Namespace::ip`].
@@ -118,7 +119,7 @@ impl Namespace {
         Ok(cards.lines().filter(|card| card.contains(" state UP ")).count())
     }
 
-    /// Lets `nft` carry out a script, all of it or nothing.
+    /// Applies an `nft` script atomically.
     ///
     /// # Errors
     /// As [`Namespace::ip`].
@@ -126,7 +127,7 @@ impl Namespace {
         self.run("nft", &["-f", "-"], script).map(drop)
     }
 
-    /// A path by which other processes of root find it.
+    /// Returns a path through which other root processes can open the namespace.
     pub(crate) fn path(&self) -> String {
         format!("/proc/{}/fd/{}", process::id(), self.0.as_raw_fd())
     }
@@ -143,7 +144,7 @@ impl Namespace {
         self.enter(&mut command);
         let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
         let mut input = child.stdin.take().expect("it was piped");
-        // A tool that stops at an error leaves the rest unread; its words tell why.
+        // A tool that stops at an error leaves the rest unread; its stderr reports the cause.
         let _ = input.write_all(script.as_bytes());
         drop(input);
         let output = child.wait_with_output().map_err(|error| failed(error.to_string()))?;

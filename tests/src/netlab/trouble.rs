@@ -1,32 +1,32 @@
-//! What goes wrong between hosts, as rules of the bridges.
+//! Network faults between hosts, implemented as nftables bridge rules.
 
 use std::fmt::Write;
 
 use super::layout::port;
 
-/// Something that goes wrong on the way. Hosts are told by their index.
+/// A network fault. Hosts are identified by index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trouble {
-    /// Hosts of different sides do not reach each other.
+    /// Hosts on different sides cannot reach each other.
     Split(Vec<Vec<usize>>),
-    /// What one host sends to another is lost; what the other sends arrives.
+    /// Packets from one host to another are dropped; the reverse direction works.
     OneWay {
         /// The host whose packets are lost.
         from: usize,
-        /// The host that does not get them.
+        /// The host that does not receive them.
         to: usize,
     },
-    /// Two hosts do not reach each other, while both reach all others.
+    /// Two hosts cannot reach each other, but both reach all others.
     Apart(usize, usize),
-    /// This share of all packets is lost, in percent.
+    /// Drops this percentage of all packets.
     Loss(u8),
-    /// This share of the packets from and to one host is lost, in percent.
+    /// Drops this percentage of the packets to and from one host.
     LossAt(usize, u8),
 }
 
-/// The rules that stand for all troubles at once, in place of those that stood before.
+/// Returns an `nft` script that replaces the current rules with those for the given faults.
 pub(super) fn rules(troubles: &[Trouble], networks: usize) -> String {
-    // A table must be there to be deleted, and creating one that is there changes nothing.
+    // Deleting a missing table fails, so create it first, which is a no-op if it exists.
     let mut script = String::from("table bridge trouble\ndelete table bridge trouble\n");
     if troubles.is_empty() {
         return script;
@@ -60,7 +60,7 @@ impl Trouble {
                 }
             }
             Self::OneWay { from, to } => {
-                // Neighbours still find each other: else the way back would soon end too.
+                // Keep neighbour discovery working, or the reverse direction would soon fail too.
                 let way = format!("iifname {} oifname {}", ports(&[*from]), ports(&[*to]));
                 rule(format!("{way} ether type ip drop"));
                 rule(format!("{way} ether type ip6 meta l4proto != ipv6-icmp drop"));

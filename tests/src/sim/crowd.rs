@@ -1,8 +1,8 @@
-//! Many failure detectors on one simulated network, for what grows with their number: what an idle
-//! node sends, how soon all know of a death, how soon all see all after a cold start.
+//! Simulates many SWIM failure detectors to measure how they scale: idle traffic, detection time,
+//! and convergence after a cold start.
 //!
-//! The cores are the real ones. The network delays every datagram a little and loses some; time is
-//! simulated, so that counts and times are exact and the same for a seed.
+//! The detectors are the real sans-IO cores. The network delays every datagram and drops some. Time
+//! is simulated, so counts and times are exact and reproducible from the seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,16 +14,16 @@ use peerage_proto::time::Now;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-/// How long a datagram takes, at least and at most.
+/// Range of the one-way delay of a datagram.
 const LATENCY: std::ops::Range<Duration> = Duration::from_micros(200)..Duration::from_millis(1);
 
-/// The round trip that the transport measures.
+/// The round-trip time that the transport reports.
 const RTT: Duration = Duration::from_millis(1);
 
-/// How long the first datagram between two nodes waits for their handshake.
+/// Extra delay of the first datagram between two nodes, for the handshake.
 const HANDSHAKE: Duration = Duration::from_millis(5);
 
-/// After a cold start agents are up within this time of each other.
+/// Window in which all agents start after a cold start.
 const STARTS_WITHIN: Duration = Duration::from_secs(1);
 
 enum Event {
@@ -35,12 +35,12 @@ enum Event {
         datagram: Vec<u8>,
         is_beat: bool,
     },
-    /// The transport confirms a beat.
+    /// The transport acknowledges a heartbeat.
     Confirmation {
         to: usize,
         from: usize,
     },
-    /// A host says that nothing listens on the port.
+    /// An ICMP port unreachable error arrives.
     Refusal {
         to: usize,
         from: usize,
@@ -49,19 +49,19 @@ enum Event {
 
 struct Node {
     id: NodeId,
-    /// How often its agent was started.
+    /// Number of times the agent has started.
     boot: u64,
     core: Liveness,
     up: bool,
-    /// Whether its agent is dead and its host lives.
+    /// Whether the agent is dead but its host is up, so that its port refuses packets.
     refuses: bool,
-    /// For when its next alarm is queued.
+    /// The deadline of the queued timer.
     alarm: Option<Duration>,
-    /// How many others it believes to be alive.
+    /// Number of other nodes that this node considers alive.
     alive: usize,
-    /// The nodes with which it has had a connection.
+    /// The nodes that this node has connected to.
     connected: BTreeSet<usize>,
-    /// On which side of a partition it is.
+    /// This node's side of the partition.
     side: bool,
 }
 
@@ -81,37 +81,37 @@ impl Node {
     }
 }
 
-/// What all nodes together have sent so far.
+/// Total traffic sent by all nodes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Sent {
-    /// Datagrams.
+    /// Number of datagrams.
     pub datagrams: u64,
-    /// Their bytes.
+    /// Total size of the datagrams, in bytes.
     pub bytes: u64,
 }
 
-/// The nodes and their network.
+/// A simulated cluster of failure detectors and their network.
 pub struct Crowd {
     nodes: Vec<Node>,
     ring: Ring,
-    /// By time, then by the order in which they came about.
+    /// Pending events, ordered by time and then by insertion.
     queue: BTreeMap<(Duration, u64), Event>,
     next_seq: u64,
     now: Duration,
     rng: StdRng,
     loss: f64,
     sent: Sent,
-    /// How often a node that was up was called down.
+    /// Number of times a reachable, running node was declared down.
     false_downs: u64,
-    /// When the number of members that a node takes for alive changed last.
+    /// When any node's count of live members last changed.
     changed: Duration,
-    /// The nodes that the host of the agent killed last has refused.
+    /// The nodes whose packets the most recently killed agent's host has refused.
     refused: BTreeSet<usize>,
 }
 
 impl Crowd {
-    /// A crowd of `nodes` nodes that start within a second, each with all others in its roster. The
-    /// network loses the share `loss` of the datagrams.
+    /// Creates `nodes` nodes that start within a second, each with the full roster. The network
+    /// drops the fraction `loss` of all datagrams.
     pub fn new(nodes: usize, loss: f64, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let ids: BTreeSet<NodeId> = (0..nodes).map(|_| NodeId(rng.random())).collect();
@@ -136,22 +136,22 @@ impl Crowd {
         crowd
     }
 
-    /// The time since the first node could start.
+    /// Returns the simulated time since the start.
     pub fn now(&self) -> Duration {
         self.now
     }
 
-    /// What was sent so far.
+    /// Returns the traffic sent so far.
     pub fn sent(&self) -> Sent {
         self.sent
     }
 
-    /// How often a node that was up was called down so far.
+    /// Returns the number of times a running node was declared down.
     pub fn false_downs(&self) -> u64 {
         self.false_downs
     }
 
-    /// Lets time pass.
+    /// Advances the simulation by `time`.
     pub fn pass(&mut self, time: Duration) {
         let end = self.now + time;
         while self.queue.first_key_value().is_some_and(|((at, _), _)| *at <= end) {
@@ -160,8 +160,8 @@ impl Crowd {
         self.now = end;
     }
 
-    /// Lets time pass until every node that is up takes `alive` others for alive; at most `bound`.
-    /// Answers how long it took.
+    /// Runs until every running node considers `alive` others alive. Returns the time taken, or
+    /// `None` on timeout.
     pub fn until_all_see(&mut self, alive: usize, bound: Duration) -> Option<Duration> {
         let started = self.now;
         while self.nodes.iter().any(|node| node.up && node.alive != alive)
@@ -178,29 +178,30 @@ impl Crowd {
         Some(self.changed.saturating_sub(started))
     }
 
-    /// How many members the node keeps that keeps most.
+    /// Returns the size of the largest active view.
     pub fn kept_max(&self) -> usize {
         self.nodes.iter().map(|node| node.core.kept().members.len()).max().unwrap_or(0)
     }
 
-    /// Parts the nodes that `is_apart` names from the others. A partition of no nodes heals.
+    /// Partitions the nodes selected by `is_apart` from the rest. Selecting none heals the
+    /// partition.
     pub fn partition(&mut self, mut is_apart: impl FnMut(usize) -> bool) {
         self.nodes.iter_mut().enumerate().for_each(|(at, node)| node.side = is_apart(at));
     }
 
-    /// Kills a node, which says no goodbye.
+    /// Kills a node's host, without a leave message.
     pub fn kill(&mut self, at: usize) {
         self.nodes[at].up = false;
     }
 
-    /// Kills the agent of a node. Its host refuses what is sent to it.
+    /// Kills a node's agent. Its host then refuses packets.
     pub fn kill_agent(&mut self, at: usize) {
         self.kill(at);
         self.nodes.iter_mut().enumerate().for_each(|(other, node)| node.refuses = other == at);
         self.refused.clear();
     }
 
-    /// Starts the agent of a killed node anew. It knows the roster, and has no connection.
+    /// Restarts a killed node, with the full roster and no connections.
     pub fn restart(&mut self, at: usize) {
         self.nodes.iter_mut().for_each(|node| _ = node.connected.remove(&at));
         let Node { id, boot, .. } = self.nodes[at];
@@ -208,7 +209,7 @@ impl Crowd {
         self.start(at);
     }
 
-    /// How many nodes have sent something to the agent that was killed last.
+    /// Returns the number of nodes that have sent to the most recently killed agent.
     pub fn refused(&self) -> usize {
         self.refused.len()
     }
@@ -221,7 +222,7 @@ impl Crowd {
             Event::Start(at) => self.start(at),
             Event::Alarm(at) => {
                 let node = &mut self.nodes[at];
-                // Skips an alarm if the core has changed its deadline since the alarm was queued.
+                // Skip the timer if the core has changed its deadline since it was queued.
                 if node.up && node.alarm == Some(self.now) {
                     node.alarm = None;
                     let outputs = node.core.expired(now);

@@ -1,7 +1,7 @@
-//! A disk in memory: what a node finds when it starts again, and nothing else.
+//! An in-memory disk that holds exactly the state that survives a restart.
 //!
-//! It reads the store's steps on its own, without asking the replica, so that it can be held
-//! against what the replica claims to be durable.
+//! It interprets store operations independently of the replica, so that it can be used to check
+//! what the replica claims is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use peerage_proto::replica::{
 };
 use peerage_proto::time::Now;
 
-/// What one node has stored. A clone is a snapshot of it.
+/// The durable state of one node. Cloning it takes a snapshot.
 #[derive(Debug, Clone, Default)]
 pub struct Disk {
     changes: BTreeMap<Dot, Arc<[u8]>>,
@@ -21,16 +21,16 @@ pub struct Disk {
     tallies: BTreeMap<Writer, Tally>,
     floor: Floor,
     covered: Vector,
-    /// The changes behind gaps that were stored when their writers were closed.
+    /// Changes above a sequence gap that were stored when their writers were closed.
     scattered_once: BTreeSet<Dot>,
     commits: u64,
     removed: BTreeSet<NodeId>,
-    /// Whether its node has joined, beside what the replica stores.
+    /// Whether the node has joined. Stored separately from the replica.
     pub joined: bool,
 }
 
 impl Disk {
-    /// Stores the steps of one commit.
+    /// Applies the operations of one commit.
     pub fn apply(&mut self, ops: &[StoreOp]) {
         self.commits += 1;
         for op in ops {
@@ -70,46 +70,46 @@ impl Disk {
         self.covered.raise(upto.writer, seq);
     }
 
-    /// Whether a change is stored, or was until something stored superseded it.
+    /// Returns whether a change is stored, or was superseded by a stored change.
     pub fn holds(&self, dot: &Dot) -> bool {
         self.covered.covers(dot)
             || self.changes.contains_key(dot)
             || self.scattered_once.contains(dot)
     }
 
-    /// Whether a change is one of a writer that is closed: the node that has this disk may have
-    /// returned, and then the disk does not tell which changes of that writer there were.
+    /// Returns whether a change's writer is closed. After a resync the disk no longer records which
+    /// changes such a writer made.
     pub fn has_closed(&self, dot: &Dot) -> bool {
         self.floor.has_closed(&dot.writer)
     }
 
-    /// How many bytes all that it holds takes.
+    /// Returns the total stored size, in bytes.
     pub fn bytes(&self) -> usize {
         let changes: usize = self.changes.values().map(|bytes| bytes.len()).sum();
         changes + self.floor.encode().len()
     }
 
-    /// How many commits were applied to it.
+    /// Returns the number of commits applied.
     pub fn commits(&self) -> u64 {
         self.commits
     }
 
-    /// Up to where every writer's changes are held.
+    /// Returns, for each writer, the sequence number up to which there is no gap.
     pub fn covered(&self) -> &Vector {
         &self.covered
     }
 
-    /// The changes that are held above [`Disk::covered`], in order.
+    /// Returns the stored changes above [`Disk::covered`], in order.
     pub fn scattered(&self) -> impl Iterator<Item = &Dot> {
         self.changes.keys().filter(|dot| !self.covered.covers(dot))
     }
 
-    /// The nodes whose removal was ever stored here.
+    /// Returns the nodes whose removal was ever stored here.
     pub fn removed(&self) -> &BTreeSet<NodeId> {
         &self.removed
     }
 
-    /// The replica that comes back from this disk.
+    /// Recovers a replica from this disk.
     pub fn load(&self, dc: DataCenterId, key: Keypair, limits: Limits, now: Now) -> Replica {
         let changes = self.changes.values().map(|bytes| {
             SignedChange::trust(bytes.clone()).expect("what was stored was verified before")
@@ -121,7 +121,7 @@ impl Disk {
     }
 }
 
-/// The node that a change removes, if it removes one.
+/// Returns the node that a change removes, if any.
 fn removed_by(change: &SignedChange) -> Option<NodeId> {
     let id = change.path.as_str().strip_prefix("@member/")?.parse().ok()?;
     change.set.contains_key("removed").then_some(id)

@@ -1,27 +1,27 @@
-//! Mistakes that a shell could make, made on purpose: a checker that catches none of them is worth
-//! nothing.
+//! Deliberately injected bugs in the code around the core, which prove that the invariant checks
+//! can catch them.
 
-/// One mistake in how the world treats its cores. Each breaks a promise; a test names which.
+/// A bug in how the simulation drives the core. Each one violates an invariant, which a test names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flaw {
-    /// Changes are pushed when they are written, not when they are stored.
+    /// Changes are pushed before they are stored.
     SpeaksBeforeCommit,
-    /// Writes are acknowledged when they are made, not when they are stored.
+    /// Writes are acknowledged before they are stored.
     AcknowledgesBeforeCommit,
-    /// A reader is shown a write before it is stored.
+    /// A write is visible to readers before it is stored.
     ShowsBeforeCommit,
-    /// The disk loses the last step of a commit now and then, and says nothing.
+    /// The disk sometimes silently drops the last operation of a commit.
     DiskLies,
-    /// A node goes on under the incarnation that it had before it was started again.
+    /// A node keeps its previous incarnation after a restart.
     ReusesIncarnation,
-    /// A session that lost parts counts as one that ended well.
+    /// A sync session that lost parts is treated as complete.
     AbsorbsCutSessions,
-    /// A node is let in, also when it is known to be removed.
+    /// A node is admitted although its removal is known.
     AdmitsTheRemoved,
-    /// What is to be forgotten is forgotten once one other member has agreed.
+    /// Garbage collection proceeds after only one other member has agreed.
     ForgetsWithoutAll,
-    /// Two nodes that stand on different floors exchange changes as if they stood on one.
+    /// Nodes with different GC watermarks exchange changes as if the watermarks were equal.
     IgnoresFloors,
-    /// A node that returns merges what a member holds, change by change, beside all that it held.
+    /// A resync merges the peer's snapshot into the local state instead of replacing it.
     ReturnsByMerging,
 }

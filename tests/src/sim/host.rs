@@ -1,4 +1,4 @@
-//! A host: a key, a disk, a clock that may be wrong, and the agent that runs on it, if one does.
+//! A simulated host: a key, a disk, a possibly skewed clock, and an optional running agent.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -17,25 +17,25 @@ use super::network::{Body, Part};
 use super::process::{Effect, Process};
 use super::promise::{Broken, Promise, hold};
 
-/// When every world begins, in milliseconds since 1970.
+/// Start time of every simulation, in milliseconds since the Unix epoch.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
 
-/// The Data Center of every world: the first host founds it as the world begins.
+/// The cluster ID in every simulation. The first host creates the cluster at the start.
 pub static DATACENTER: LazyLock<DataCenterId> =
     LazyLock::new(|| DataCenterId::founded(&Host::new(0).key.node_id(), EPOCH_MS));
 
-/// What became of the host itself.
+/// The lifecycle state of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
-    /// It is there, its agent running or not.
+    /// The host exists; its agent may or may not be running.
     There,
-    /// Its agent left the Data Center by its own will.
+    /// The agent left the cluster voluntarily.
     Left,
-    /// It was destroyed with its disk.
+    /// The host and its disk were destroyed.
     Destroyed,
 }
 
-/// What a host must not lose while nobody rolls its disk back.
+/// The state that a host must not lose unless its disk is rolled back.
 #[derive(Debug, Clone, Default)]
 struct Held {
     /// How many commits had been applied to the disk.
@@ -45,30 +45,30 @@ struct Held {
     removed: BTreeSet<NodeId>,
 }
 
-/// One host.
+/// A simulated host.
 #[derive(Debug)]
 pub struct Host {
     key: Keypair,
-    /// What it has stored.
+    /// The durable state.
     pub disk: Disk,
-    /// Snapshots of its disk, earliest first.
+    /// Snapshots of the disk, oldest first.
     pub images: Vec<Disk>,
-    /// How far its clock is ahead, in milliseconds.
+    /// Clock offset in milliseconds; positive is ahead.
     pub skew_ms: i64,
     /// The agent, if it runs.
     pub process: Option<Process>,
-    /// What became of it.
+    /// The lifecycle state.
     pub fate: Fate,
-    /// Whether its disk refuses the next commit.
+    /// Whether the next commit fails.
     pub disk_fails: bool,
     runs: u64,
     held: Held,
-    /// The removals that the running process has heard of, stored or not.
+    /// The removals that the running process knows of, stored or not.
     heard_removed: BTreeSet<NodeId>,
 }
 
 impl Host {
-    /// A host with an empty disk.
+    /// Creates a host with an empty disk.
     pub fn new(number: usize) -> Self {
         let byte = u8::try_from(number + 1).expect("a world has few hosts");
         Self {
@@ -85,12 +85,12 @@ impl Host {
         }
     }
 
-    /// The node that it is.
+    /// Returns the node ID.
     pub fn node_id(&self) -> NodeId {
         self.key.node_id()
     }
 
-    /// The time that it believes it is.
+    /// Returns the time according to this host's clock.
     pub fn now(&self, time_ms: u64) -> Now {
         Now {
             mono: Duration::from_millis(time_ms),
@@ -98,7 +98,7 @@ impl Host {
         }
     }
 
-    /// Starts the agent from what the disk holds.
+    /// Starts the agent from the state on disk.
     pub fn start(&mut self, time_ms: u64, incarnation: u64, limits: Limits, flaw: Option<Flaw>) {
         let now = self.now(time_ms);
         let replica = self.disk.load(*DATACENTER, self.key.clone(), limits, now);
@@ -107,7 +107,7 @@ impl Host {
         self.process = Some(Process::new(self.runs, incarnation, replica, self.disk.joined, flaw));
     }
 
-    /// The disk refused a commit: the agent goes on from what it holds, under another incarnation.
+    /// Handles a failed commit: the agent reloads from disk and continues under a new incarnation.
     pub fn fail_commit(&mut self, time_ms: u64, incarnation: u64, limits: Limits) {
         let stored = self.stored_replica(time_ms, limits);
         self.heard_removed.clear();
@@ -116,24 +116,24 @@ impl Host {
         }
     }
 
-    /// Puts an earlier image on the disk, while the agent does not run: what was stored since is
-    /// not expected to be there any more.
+    /// Restores a disk snapshot while the agent is stopped. Later commits are no longer expected to
+    /// be there.
     pub fn roll_back(&mut self, image: Disk) {
         self.disk = image;
         self.held = Held::default();
     }
 
-    /// The agent, if it runs and knows that it belongs and was not removed.
+    /// Returns the agent if it is running, has joined, and does not know that it was removed.
     pub fn member(&self) -> Option<&Process> {
         self.process.as_ref().filter(|p| p.is_member() && !p.is_parked())
     }
 
-    /// The replica that would come back if the agent were started again now.
+    /// Returns the replica that a restart would recover now.
     pub fn stored_replica(&self, time_ms: u64, limits: Limits) -> Replica {
         self.disk.load(*DATACENTER, self.key.clone(), limits, self.now(time_ms))
     }
 
-    /// Checks that nothing was lost since the last time, and remembers what is held now.
+    /// Checks that nothing durable was lost since the last call, and records the current state.
     pub fn check_kept(&mut self) -> Result<(), Broken> {
         if self.disk.commits() != self.held.commits {
             self.check_disk()?;
@@ -163,7 +163,7 @@ impl Host {
     fn check_disk(&mut self) -> Result<(), Broken> {
         let (disk, held) = (&self.disk, &self.held);
         let covered = disk.covered().dominates(&held.covered);
-        // Behind a gap, too, a superseded change of a closed writer can be forgotten.
+        // A superseded change of a closed writer may be garbage-collected even above a gap.
         let holds = |dot: &Dot| disk.holds(dot) || disk.has_closed(dot);
         let kept = covered && held.scattered.iter().all(holds);
         hold(Promise::AcknowledgedMeansKept, kept, || {
@@ -181,8 +181,8 @@ impl Host {
         Ok(())
     }
 
-    /// Checks that what leaves the agent is on the disk. (The admissions that vouch for the agent
-    /// are left out: other nodes wrote them and stored them.)
+    /// Checks that everything an effect reveals is on disk. The admissions that vouch for the agent
+    /// are exempt, because other nodes wrote and stored them.
     pub fn check_speech(&self, effect: &Effect) -> Result<(), Broken> {
         let missing = match effect {
             Effect::Acknowledge(dot) if !self.disk.holds(dot) => {

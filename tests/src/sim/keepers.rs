@@ -1,4 +1,5 @@
-//! What it costs a node that keepers hold its guests: the rules of keeping with their real messages, under simulated time.
+//! Estimates the network cost of guest inventory replication, using the real placement logic and
+//! messages in simulated time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,25 +12,26 @@ use peerage_proto::identity::Keypair;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-/// What QUIC, UDP and IP add to a message with its acknowledgement, for each packet of so many bytes. An estimate.
+/// Assumed packet size. `OVERHEAD_BYTES` estimates the QUIC, UDP and IP overhead per packet,
+/// including its acknowledgement.
 const PACKET_BYTES: usize = 1200;
 const OVERHEAD_BYTES: usize = 130;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The cost for one node, on average.
+/// The average cost per node.
 #[derive(Debug, Clone, Copy)]
 pub struct Cost {
-    /// What it sends, as an owner and as a keeper, in bytes per second.
+    /// Bytes per second sent, as both owner and replica holder.
     pub bytes_per_second: f64,
-    /// How large one inventory is, in bytes.
+    /// Size of one inventory, in bytes.
     pub inventory_bytes: usize,
-    /// The most inventories that one node keeps.
+    /// Largest number of inventories that any node stores.
     pub kept_max: usize,
 }
 
-/// Runs `nodes` nodes with `guests` containers each for a span, in which each node has `changes_per_day` changes a day. The
-/// first offers after the start are not counted.
+/// Simulates `nodes` nodes with `guests` containers and `changes_per_day` changes each, for `span`.
+/// The initial offers after startup are not counted.
 pub fn cost(nodes: usize, guests: usize, changes_per_day: usize, span: Duration) -> Cost {
     let mut rng = StdRng::seed_from_u64(20);
     let inventory =

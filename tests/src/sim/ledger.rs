@@ -1,7 +1,8 @@
-//! What every writer really wrote, and what it really knew when it did.
+//! The ground truth of a simulation: every change, and the changes that its writer knew at the
+//! time.
 //!
-//! The ledger sees all hosts at once, so it needs neither vectors nor `based_on` to tell which
-//! change was made with knowledge of which: it is the truth that the replicas are held against.
+//! The ledger sees all hosts, so it derives causality without version vectors or `based_on`. The
+//! replicas are checked against it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,7 @@ use peerage_proto::replica::{Dot, Path, Replica, SignedChange};
 
 use super::network::HostId;
 
-/// One change, as it was written.
+/// A change as it was written.
 #[derive(Debug, Clone)]
 pub struct Entry {
     /// The change.
@@ -18,25 +19,24 @@ pub struct Entry {
     pub writer: HostId,
     /// The changes of the same document that the writer knew.
     pub knew: BTreeSet<Dot>,
-    /// Whether its write returned.
+    /// Whether the write was acknowledged to its caller.
     pub acknowledged: bool,
 }
 
-/// All changes of a world.
+/// All changes of a simulation.
 #[derive(Debug, Clone, Default)]
 pub struct Ledger {
     entries: BTreeMap<Dot, Entry>,
 }
 
 impl Ledger {
-    /// The changes of a document that a replica knows now: to be asked just before it writes.
+    /// Returns the changes to `path` that a replica knows. Call it just before the replica writes.
     pub fn known_to(&self, replica: &Replica, path: &Path) -> BTreeSet<Dot> {
         let of_path = self.entries.iter().filter(|(_, entry)| entry.change.path == *path);
         of_path.map(|(dot, _)| *dot).filter(|dot| replica.knows(dot)).collect()
     }
 
-    /// Enters a change. Answers with the other change that its writer gave the same number, if it
-    /// did.
+    /// Records a change. Returns the earlier change with the same dot, if there is one.
     pub fn enter(
         &mut self,
         change: SignedChange,
@@ -48,14 +48,14 @@ impl Ledger {
         earlier.map(|entry| entry.change)
     }
 
-    /// Notes that the write of a change returned.
+    /// Records that a write was acknowledged.
     pub fn acknowledge(&mut self, dot: &Dot) {
         if let Some(entry) = self.entries.get_mut(dot) {
             entry.acknowledged = true;
         }
     }
 
-    /// All changes, in the order of their writers.
+    /// Returns all changes, ordered by writer.
     pub fn entries(&self) -> impl Iterator<Item = (&Dot, &Entry)> {
         self.entries.iter()
     }

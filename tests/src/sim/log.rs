@@ -1,11 +1,12 @@
-//! What happened in a world, in order: for people when a promise broke, as one number for comparing.
+//! The event log of a simulation. It is printed when an invariant fails, and hashed to compare
+//! runs.
 
 use std::fmt;
 
-/// The offset and the prime of FNV-1a with 64 bits.
+/// The offset basis and the prime of 64-bit FNV-1a.
 const FNV: (u64, u64) = (0xcbf2_9ce4_8422_2325, 0x0000_0100_0000_01b3);
 
-/// The events of one world.
+/// The events of one simulation run.
 #[derive(Debug, Clone)]
 pub struct EventLog {
     lines: Vec<String>,
@@ -13,12 +14,12 @@ pub struct EventLog {
 }
 
 impl EventLog {
-    /// The log in which nothing happened.
+    /// Creates an empty log.
     pub fn new() -> Self {
         Self { lines: Vec::new(), digest: FNV.0 }
     }
 
-    /// Notes an event.
+    /// Appends an event.
     pub fn note(&mut self, time_ms: u64, event: fmt::Arguments<'_>) {
         let line = format!("{time_ms:>6} ms  {event}");
         for byte in line.bytes() {
@@ -27,22 +28,22 @@ impl EventLog {
         self.lines.push(line);
     }
 
-    /// A number that differs where any byte of any event differs.
+    /// Returns a hash of all events.
     pub fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// How many events were noted.
+    /// Returns the number of events.
     pub fn len(&self) -> usize {
         self.lines.len()
     }
 
-    /// Whether nothing happened.
+    /// Returns whether the log is empty.
     pub fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }
 
-    /// The last `lines` events, one on each line.
+    /// Returns the last `lines` events, one per line.
     pub fn tail(&self, lines: usize) -> String {
         self.lines[self.lines.len().saturating_sub(lines)..].join("\n")
     }

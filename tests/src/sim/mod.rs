@@ -1,10 +1,10 @@
-//! Worlds of cores: the rules of `peerage-proto` under every trouble that a seed can think of.
+//! Deterministic simulation of the sans-IO core in `peerage-proto`, with seeded fault injection.
 //!
-//! A [`World`] is a few hosts with disks, clocks and wires in memory. Its seed determines every
-//! event: what operators write, which messages are lost, doubled, late or out of order, which hosts
-//! are cut off, killed, rolled back or destroyed. The promises of [`promise::Promise`] are checked
-//! after each event; when all trouble has ended the members must agree with each other, and with a
-//! [`reference`] that knows only what the writers wrote.
+//! A [`World`] is a few hosts with in-memory disks, clocks and links. Its seed determines every
+//! event: what operators write, which messages are lost, duplicated, delayed or reordered, and
+//! which hosts are partitioned, killed, rolled back or destroyed. The invariants in
+//! [`promise::Promise`] are checked after each event. Once the faults stop, the members must
+//! converge, and must match a [`reference`] model that knows only what the writers wrote.
 
 pub mod crowd;
 pub mod dice;

@@ -1,4 +1,5 @@
-//! The wires between the hosts: they lose, delay, double and reorder, and can be cut one way.
+//! The simulated network. It drops, delays, duplicates and reorders messages, and supports one-way
+//! partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,13 +9,13 @@ use peerage_proto::replica::{Agreed, Floor, SignedChange};
 
 use super::dice::Dice;
 
-/// How long a message is on its way at most while the network is calm, in milliseconds.
+/// Maximum normal delay of a message, in milliseconds.
 const CALM_DELAY_MS_MAX: u64 = 3;
 
-/// How long a message is held back at most, so that others overtake it.
+/// Maximum delay of a message that is held back for reordering, in milliseconds.
 const HELD_BACK_MS_MAX: u64 = 400;
 
-/// A host, by its number in the world.
+/// The index of a host in the simulation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostId(pub usize);
 
@@ -24,60 +25,60 @@ impl fmt::Display for HostId {
     }
 }
 
-/// What is on its way from one host to another.
+/// A message in flight between two hosts.
 #[derive(Debug, Clone)]
 pub struct Message {
-    /// The host that sent it.
+    /// The sender.
     pub from: HostId,
-    /// The host that it is for.
+    /// The receiver.
     pub to: HostId,
-    /// The changes that admitted the sender, for a receiver that has not heard of it.
+    /// The sender's admission chain, for a receiver that does not know the sender yet.
     pub vouched: Vec<SignedChange>,
-    /// What it says.
+    /// The payload.
     pub body: Body,
 }
 
-/// What a message says.
+/// The payload of a message.
 #[derive(Debug, Clone)]
 pub enum Body {
-    /// A change that its sender has just stored, and the id of the floor on which the sender stands.
+    /// A change that the sender has just stored, with the ID of the sender's GC watermark.
     Push(SignedChange, u64),
-    /// A question about a cut.
+    /// A request in a GC round.
     Ask(CutQuestion),
-    /// The answer to the question about the cut of that id.
+    /// The response in the GC round with this ID.
     Answer(u64, CutAnswer),
-    /// One part of a session. Each side sends its parts in order, as on a stream, and no stream
-    /// outlives the two processes that it joins.
+    /// One part of an anti-entropy session. Parts are ordered as on a stream, and a session ends
+    /// when either process does.
     Part {
-        /// The session.
+        /// The session ID.
         session: u64,
-        /// The run of the process that sends it.
+        /// The run number of the sending process.
         from_run: u64,
-        /// The run of the process that it is for; none for the first part of a session, which any
-        /// run may answer.
+        /// The run number of the receiving process. `None` in the first part of a session, which
+        /// any run may answer.
         to_run: Option<u64>,
-        /// The number of this part on its side, from 0.
+        /// The sequence number of this part in its direction, from 0.
         index: usize,
-        /// What it carries.
+        /// The contents.
         part: Part,
     },
-    /// The receiver was removed, by this change.
+    /// Notifies the receiver that this change removed it.
     Refusal(SignedChange),
 }
 
-/// What each side of an anti-entropy session sends: first an opening, then changes, then the end.
-/// Where the two stand on different floors, each sends its latest cuts and opens once more.
+/// A part of an anti-entropy session. Each side sends an opening, then changes, then the end. If
+/// the GC watermarks differ, each side sends its latest GC certificates and opens again.
 #[derive(Debug, Clone)]
 pub enum Part {
-    /// What the sender holds.
+    /// A summary of the sender's state.
     Open(Have),
-    /// The latest cuts of the sender's floor.
+    /// The sender's latest GC certificates.
     Cuts(Vec<Agreed>),
-    /// The floor on which the sender stands, for a node that returns.
+    /// The sender's GC watermark, for a node that resyncs.
     Floor(Floor),
-    /// Changes that the other lacks.
+    /// Changes that the receiver lacks.
     Changes(Vec<SignedChange>),
-    /// What the other side holds once it has stored the changes.
+    /// The version vector that the receiver has reached once it has stored the changes.
     End(Seen),
 }
 
@@ -108,20 +109,20 @@ impl fmt::Display for Message {
     }
 }
 
-/// The state of the wires.
+/// The state of the simulated network.
 #[derive(Debug, Clone, Default)]
 pub struct Network {
     cut: BTreeSet<(HostId, HostId)>,
-    /// In percent.
+    /// Probabilities of loss, duplication and reordering, in percent.
     loss: u64,
     doubling: u64,
     holding_back: u64,
-    /// When the last part of each session arrives, by the side that sends it.
+    /// Arrival time of the latest part, by session and sender.
     last_parts: BTreeMap<(u64, HostId), u64>,
 }
 
 impl Network {
-    /// A network that is as bad as the dice say.
+    /// Creates a network with randomly chosen fault rates.
     pub fn bad(dice: &mut Dice) -> Self {
         Self {
             loss: *dice.pick(&[0, 2, 10, 25]).expect("there are four"),
@@ -131,24 +132,23 @@ impl Network {
         }
     }
 
-    /// Cuts the way from one host to another, not back.
+    /// Cuts the link from one host to another, in that direction only.
     pub fn cut(&mut self, from: HostId, to: HostId) {
         self.cut.insert((from, to));
     }
 
-    /// Joins all that was cut.
+    /// Restores all cut links.
     pub fn heal(&mut self) {
         self.cut.clear();
     }
 
-    /// Whether nothing gets from one host to another now.
+    /// Returns whether the link from one host to another is cut.
     pub fn is_cut(&self, from: HostId, to: HostId) -> bool {
         self.cut.contains(&(from, to))
     }
 
-    /// When each copy of a message that leaves now arrives; none where the message is lost. The
-    /// parts of a session stay in order, as on a stream: a lost part leaves a gap, which ends the
-    /// session.
+    /// Returns the arrival time of each copy of a message sent now, or nothing if it is lost.
+    /// Session parts stay in order, as on a stream; a lost part leaves a gap that ends the session.
     pub fn arrivals(&mut self, dice: &mut Dice, now_ms: u64, message: &Message) -> Vec<u64> {
         if self.is_cut(message.from, message.to) || dice.chance(self.loss) {
             return Vec::new();

@@ -1,39 +1,39 @@
-//! The promises that are checked, and how a broken one is told.
+//! The invariants that simulations check, and how violations are reported.
 
 use std::fmt;
 
-/// What peerage promises (the first five to its users).
+/// An invariant of peerage. The first five are guarantees to users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Promise {
-    /// With two members, any node can be destroyed and nothing is lost but that node.
+    /// With at least two members, any node can be destroyed without losing anything but that node.
     Equality,
-    /// A write that returned is on its node's disk, and reaches every node that it can.
+    /// An acknowledged write is on its node's disk, and reaches every reachable node.
     AcknowledgedMeansKept,
-    /// A node alone reads and writes; after a heal all nodes show the same, and no write was lost
-    /// silently.
+    /// An isolated node can read and write. After a partition heals, all nodes converge and no
+    /// write is silently lost.
     AlwaysWritable,
-    /// A removed node is refused by every node that knows, and nothing brings it back.
+    /// Every node that knows of a removal rejects the removed node, and nothing restores it.
     RemovedStaysRemoved,
-    /// No two members show one name; the member with the earlier claim keeps it.
+    /// No two members have the same name; the earlier claim wins.
     NamesAreUnique,
-    /// Nothing is told to anyone before it is on disk.
+    /// Nothing is sent or shown before it is on disk.
     CommitBeforeSpeech,
-    /// No two changes have one number, whatever became of the disk of their writer.
+    /// No two changes have the same dot, whatever happens to their writer's disk.
     OneNumberOneChange,
-    /// A node that was not invited is in no roster, and an invitation called back lets nobody in.
+    /// An uninvited node is in no roster, and a revoked invitation admits no node.
     NobodyElse,
-    /// An agent at rest writes nothing to disk.
+    /// An idle agent writes nothing to disk.
     Quiet,
-    /// A caller that asks an agent gets an answer in time.
+    /// Every request to an agent gets a response in time.
     NobodyWaits,
 }
 
-/// A promise that did not hold.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Broken {
-    /// Which.
+    /// The invariant that was violated.
     pub promise: Promise,
-    /// What was found instead.
+    /// A description of what was observed.
     pub found: String,
 }
 
@@ -43,7 +43,7 @@ impl fmt::Display for Broken {
     }
 }
 
-/// Answers with the broken promise unless the condition holds.
+/// Returns a violation of the invariant unless `holds` is true.
 pub fn hold(promise: Promise, holds: bool, found: impl FnOnce() -> String) -> Result<(), Broken> {
     if holds { Ok(()) } else { Err(Broken { promise, found: found() }) }
 }

@@ -1,12 +1,10 @@
-//! The documents as a handful of sentences define them, worked out the slow way: by looking, for
-//! each change, at every other one.
+//! A slow reference model of the CRDT's semantics, which compares every change with every other.
 //!
-//! A change to a field *stands* if no other change of that field, and no removal of the document,
-//! was made with knowledge of it. The field shows the latest change that stands, unless a removal
-//! that its writer did not know is later still. Every other change that stands is a conflict, if it
-//! says something else.
-//! Knowledge passes on: a writer that knew a change of the field knew what that change's writer had
-//! known, also where the change in between is lost.
+//! A change to a field is *live* if no other change of that field, and no removal of the document,
+//! was made with knowledge of it. The field's value is that of the latest live change, unless a
+//! removal unknown to its writer is later still. Every other live change with a different value is
+//! a conflict. Knowledge is transitive: a writer that knew a change of the field also knew what
+//! that change's writer knew, even if the intermediate change is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,20 +13,20 @@ use serde_json::Value;
 
 use super::ledger::{Entry, Ledger};
 
-/// One side of a conflict: when, by whom, and which value (none: taken away).
+/// One side of a conflict: its stamp (time and writer) and its value, or `None` for a deletion.
 type Side = (Stamp, Option<Value>);
 
-/// What people see of one document.
+/// The user-visible state of one document.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Shown {
-    /// The fields that show, with the stamp of the change that says each.
+    /// The visible fields, each with the stamp of the change that set it.
     pub fields: BTreeMap<Field, (Stamp, Value)>,
-    /// The conflicts: what won, and what lost, latest first.
+    /// The conflicts: the winner and the losers, latest first.
     pub conflicts: BTreeMap<Field, (Side, Vec<Side>)>,
 }
 
 impl Shown {
-    /// What a replica shows.
+    /// Extracts the visible state from a replica's document.
     pub fn of(document: &Document) -> Self {
         let fields = document.fields().map(|(f, v, c)| (f.clone(), (c.stamp(), v.clone())));
         let conflicts = document.conflicts().into_iter().map(|conflict| {
@@ -39,7 +37,8 @@ impl Shown {
         Self { fields: fields.collect(), conflicts: conflicts.collect() }
     }
 
-    /// What the known changes of a document say by the sentences above.
+    /// Computes the visible state from the `known` changes, by the definition in the module
+    /// documentation.
     pub fn by_definition(ledger: &Ledger, known: &BTreeSet<Dot>, path: &Path) -> Self {
         let written = ledger.entries().filter(|(_, entry)| entry.change.path == *path);
         let written: BTreeMap<Dot, &Entry> = written.map(|(dot, entry)| (*dot, entry)).collect();
@@ -106,8 +105,8 @@ impl Shown {
     }
 }
 
-/// Whether a change was made with knowledge of another, directly or by way of changes in between
-/// that `passes` accepts.
+/// Returns whether `change` causally follows `dot`, directly or through intermediate changes that
+/// `passes` accepts.
 fn knew(
     change: &Entry,
     dot: &Dot,

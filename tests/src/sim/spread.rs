@@ -1,8 +1,8 @@
-//! One write among many replicas on one simulated network: how far a push gets, how soon, and how
-//! soon the rest is repaired where nodes compare what they hold, one with one other at a time.
+//! Simulates the gossip of one write among many replicas: how far and how fast the push spreads,
+//! and how soon pairwise anti-entropy repairs the rest.
 //!
-//! The replicas, the frames and the choice of whom to tell are the real ones. A session takes no
-//! time here: other tests prove what it does.
+//! The replicas, the frames and the choice of targets are the real ones. Sync sessions take no time
+//! here; other tests cover them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,28 +16,29 @@ use peerage_proto::time::Now;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-/// How long a frame takes, at least and at most: it waits for a disk, too.
+/// Range of the delay per hop, including the disk write.
 const HOP: std::ops::Range<Duration> = Duration::from_millis(1)..Duration::from_millis(5);
 
-/// After how long QUIC first sends a lost packet again, where a round trip takes 1 ms: RFC 9002, section
-/// 6.2.1. Each further attempt waits twice as long.
+/// QUIC's first retransmission timeout at a round-trip time of 1 ms (RFC 9002, section 6.2.1). It
+/// doubles with each attempt.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(30);
 
-/// How often an agent tells another what it holds, and how long it lets a push come first.
+/// Interval between digest exchanges. `PUSH_TIME` is the grace period for a push before a sync
+/// starts.
 const COMPARE_EVERY: Duration = Duration::from_secs(2);
 const PUSH_TIME: Duration = Duration::from_secs(1);
 
-/// What the network loses.
+/// The loss model of the network.
 #[derive(Debug, Clone, Copy)]
 pub enum Loss {
-    /// This share of the packets. Frames travel on streams, so they arrive later.
+    /// Drops this fraction of packets. Frames travel on streams, so they are only delayed.
     Packets(f64),
-    /// This share of the frames, for good: their connections break.
+    /// Drops this fraction of frames permanently, as when connections break.
     Frames(f64),
 }
 
 impl Loss {
-    /// How long a frame takes, if it arrives.
+    /// Returns the delay of a frame, or `None` if it is lost.
     fn hop(self, rng: &mut StdRng) -> Option<Duration> {
         let resent = match self {
             Self::Packets(share) => (0..10).take_while(|_| rng.random_bool(share)).count(),
@@ -48,25 +49,25 @@ impl Loss {
     }
 }
 
-/// What became of a write.
+/// The result of propagating one write.
 #[derive(Debug, Clone, Copy)]
 pub struct Spread {
-    /// How many nodes the push reached, its writer included.
+    /// Number of nodes that the push reached, including the writer.
     pub pushed_to: usize,
-    /// How many frames were sent.
+    /// Number of frames sent.
     pub frames: u64,
-    /// When all had it.
+    /// Time until all nodes had the write.
     pub all_within: Duration,
 }
 
-/// Whom a node keeps while all members are alive.
+/// Returns a node's active view when all members are alive.
 pub fn kept_at_rest(me: NodeId, ring: &Ring) -> Kept {
     let mut overlay = Overlay::new(me, KEPT_MAX);
     overlay.members(ring.clone(), |_| Presence::Alive);
     overlay.kept().clone()
 }
 
-/// Writes once on one of `nodes` nodes.
+/// Simulates one write in a cluster of `nodes` nodes.
 pub fn spread(nodes: usize, loss: Loss, seed: u64) -> Spread {
     let mut rng = StdRng::seed_from_u64(seed);
     let keys: Vec<Keypair> = (0..nodes).map(|_| Keypair::from_seed(rng.random())).collect();
@@ -120,7 +121,8 @@ pub fn spread(nodes: usize, loss: Loss, seed: u64) -> Spread {
     }
     let mut have: Vec<bool> = replicas.iter().map(|r| r.document(&path).is_some()).collect();
     while have.iter().any(|have| !have) {
-        // In this time each node tells one other node what it holds; a session ends a difference.
+        // In each interval every node exchanges digests with one other, and a session repairs any
+        // difference.
         spread.all_within += COMPARE_EVERY;
         for node in 0..nodes {
             let other = rng.random_range(0..nodes);

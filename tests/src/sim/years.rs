@@ -1,5 +1,5 @@
-//! Years of a Data Center in seconds: restarts, writes, members that come, go and stay away. The
-//! network loses nothing here; what is counted is what stays.
+//! Simulates years of a cluster's life: restarts, writes, and members that join, leave and go
+//! offline. The network is lossless; the point is to measure the state that accumulates.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,12 +19,12 @@ use serde_json::json;
 use super::dice::Dice;
 use super::disk::Disk;
 
-/// When the Data Center is founded, in milliseconds since 1970.
+/// Creation time of the cluster, in milliseconds since the Unix epoch.
 const FOUNDED_MS: u64 = 1_700_000_000_000;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
-/// How many settings are written, again and again.
+/// Number of documents that are rewritten.
 const DOCUMENTS: u64 = 12;
 
 /// One host, with its disk.
@@ -36,35 +36,35 @@ struct Host {
     is_away: bool,
 }
 
-/// Hosts that hear each other at once.
+/// A simulated cluster with instant message delivery.
 #[derive(Debug)]
 pub struct Years {
     hosts: Vec<Host>,
     dice: Dice,
     time_ms: u64,
-    /// How many hosts there ever were.
+    /// Number of hosts ever created.
     ever: u64,
     largest: usize,
 }
 
-/// What is there at one moment, on the host that has most of it.
+/// State sizes at one moment, each the maximum over all online hosts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Held {
-    /// How many writers the vector names.
+    /// Number of writers in the version vector.
     pub writers: usize,
-    /// How many writers are closed.
+    /// Number of closed writers.
     pub closed: usize,
-    /// How many bytes the changes take.
+    /// Size of the changes, in bytes.
     pub bytes: usize,
-    /// How many bytes a journal takes that was just written anew.
+    /// Size of a freshly compacted journal, in bytes.
     pub journal: usize,
-    /// How many bytes each side of a session sends where both hold the same.
+    /// Bytes that each side sends in a sync session without differences.
     pub session: usize,
-    /// How large the largest change was that was written since the last look.
+    /// Size of the largest change written since the last measurement, in bytes.
     pub largest_change: usize,
 }
 
-/// The key of the host that came as this one.
+/// Returns the key of the `number`th host.
 fn key(number: u64) -> Keypair {
     let mut seed = [7; 32];
     seed[..8].copy_from_slice(&number.to_be_bytes());
@@ -76,7 +76,7 @@ fn datacenter() -> DataCenterId {
 }
 
 impl Years {
-    /// A Data Center of so many members.
+    /// Creates a cluster of `members` members.
     pub fn new(members: usize, seed: u64) -> Self {
         let (dice, time_ms) = (Dice::new(seed), FOUNDED_MS);
         let mut years = Self { hosts: Vec::new(), dice, time_ms, ever: 0, largest: 0 };
@@ -108,7 +108,7 @@ impl Years {
         self.write(0, roster::member_path(&id), edit);
     }
 
-    /// A new host is let in.
+    /// Admits a new host.
     pub fn come(&mut self) {
         let newcomer = self.host();
         self.admit(newcomer.key.node_id());
@@ -117,7 +117,7 @@ impl Years {
         self.catch_up(last);
     }
 
-    /// A host is taken out for good.
+    /// Removes a host permanently.
     pub fn go(&mut self, host: usize) {
         let gone = self.hosts.remove(host).key.node_id();
         let by = self.hosts[0].key.node_id();
@@ -125,25 +125,25 @@ impl Years {
         self.write(0, roster::member_path(&gone), edit);
     }
 
-    /// A host is switched off.
+    /// Takes a host offline.
     pub fn leave_for_long(&mut self, host: usize) {
         self.hosts[host].is_away = true;
     }
 
-    /// A host is switched on again.
+    /// Brings a host back online and syncs it.
     pub fn come_back(&mut self, host: usize) {
         self.hosts[host].is_away = false;
         self.restart(host);
         self.catch_up(host);
     }
 
-    /// The agent of a host is started again.
+    /// Restarts a host's agent.
     pub fn restart(&mut self, host: usize) {
         let (now, Host { key, disk, replica, .. }) = (self.now(), &mut self.hosts[host]);
         *replica = disk.load(datacenter(), key.clone(), Limits::default(), now);
     }
 
-    /// Someone writes a setting on a host.
+    /// Makes a random write on a host.
     pub fn write_setting(&mut self, host: usize) {
         let path = format!("storage/nas{}", self.dice.below(DOCUMENTS));
         let path: Path = path.parse().expect("a path");
@@ -178,7 +178,7 @@ impl Years {
         }
     }
 
-    /// A host gets what it lacks from another, and the other what only this one has.
+    /// Syncs a host with another, in both directions.
     fn catch_up(&mut self, host: usize) {
         let now = self.now();
         let from = self.hosts.iter().position(|h| !h.is_away).filter(|from| *from != host);
@@ -204,8 +204,8 @@ impl Years {
         }
     }
 
-    /// The members agree on what can be forgotten, if all of them are there. Answers with how many
-    /// writers were closed and how many changes forgotten.
+    /// Runs a GC round if all members are online. Returns the numbers of closed writers and
+    /// collected changes.
     pub fn agree(&mut self) -> Option<(usize, usize)> {
         if self.hosts.iter().any(|host| host.is_away) {
             return None;
@@ -237,7 +237,7 @@ impl Years {
         }
     }
 
-    /// Lets a day pass: so many writes in all, and each host is restarted once a week.
+    /// Simulates one day with `writes` writes in total. Each host restarts once a week on average.
     pub fn pass_a_day(&mut self, writes: usize) {
         for host in 0..self.hosts.len() {
             if !self.hosts[host].is_away && self.dice.below(7) == 0 {
@@ -253,8 +253,8 @@ impl Years {
         }
     }
 
-    /// Lets days pass as they do in a company: ten writes a day, a member replaced every month, and
-    /// one that is away from day 150 to day 240. `look` sees each day's end.
+    /// Simulates `days` days of typical use: ten writes a day, one member replaced every month, and
+    /// one offline from day 150 to day 240. Calls the callback at the end of each day.
     pub fn pass(&mut self, days: usize, mut look: impl FnMut(usize, &mut Self)) {
         for day in 0..days {
             self.pass_a_day(10);
@@ -272,18 +272,18 @@ impl Years {
         }
     }
 
-    /// How many members there are.
+    /// Returns the number of members.
     pub fn members(&self) -> usize {
         self.hosts.len()
     }
 
-    /// Whether all hosts that are there hold the same.
+    /// Returns whether all online hosts have the same digest.
     pub fn are_equal(&self) -> bool {
         let here = self.hosts.iter().filter(|host| !host.is_away);
         here.map(|host| host.replica.digest()).collect::<BTreeSet<_>>().len() == 1
     }
 
-    /// What is there now.
+    /// Measures the current state sizes.
     pub fn held(&mut self) -> Held {
         let here = || self.hosts.iter().filter(|host| !host.is_away);
         let most = |of: &dyn Fn(&Host) -> usize| here().map(of).max().unwrap_or_default();

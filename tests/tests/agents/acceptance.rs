@@ -1,18 +1,17 @@
-//! Two members that did not hear each other admit more nodes than an invitation allows: all members
-//! are told of the surplus node, and it lets nobody in until somebody accepts it.
+//! Two partitioned members admit more nodes than an invitation allows. All members report the
+//! surplus node, which cannot admit others until an administrator accepts it.
 
 use peerage_tests::patience::{LATER, until};
 use peerage_tests::users::own_name;
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// The exit code of a command that a rule forbids.
+/// Exit code for a refused command.
 const REFUSED: i32 = 4;
 
-/// `pve-1` and `pve-2` have founded a Data Center. An invitation for one node let `pve-3` in at
-/// `pve-1` while `pve-2` was away, and then `pve-4` at `pve-2` while `pve-1` and `pve-3` were away.
-/// Now all four run. The returned token is by `pve-4`, which made it before it could know that it
-/// is one too many.
+/// Builds a running cluster of four in which a single-use invitation was used twice: by `pve-3` at
+/// `pve-1` while `pve-2` was down, then by `pve-4` at `pve-2` while `pve-1` and `pve-3` were down.
+/// Also returns a token that `pve-4` issued before it could know that it is surplus.
 fn with_one_too_many() -> (Fleet, String) {
     let mut fleet = Fleet::found(2);
     let token = fleet[0].invite(json!({"uses": 1}));
@@ -24,7 +23,7 @@ fn with_one_too_many() -> (Fleet, String) {
     fleet[1].restart();
     let fourth = Agent::start("pve-4");
     fourth.join(&token).expect("the second has not heard of the first to come");
-    // The token of `pve-4` must name `pve-2`, too, which has to refuse it as `pve-4` itself does.
+    // The token must also list `pve-2` as a seed, which has to refuse it just as `pve-4` does.
     until("it sees the second", LATER, || fourth.state_of("pve-2"), |state| state == "alive");
     let of_fourth = fourth.invite(json!({"uses": "any"}));
     fleet[0].restart();
@@ -48,7 +47,7 @@ fn who_came_beyond_the_uses_is_told_everywhere_and_lets_nobody_in_until_it_is_ac
             assert_eq!(self::row(agent, other)["accepted"], true);
         }
         let told = || agent.cli(&["events"]).exits(0).stdout;
-        // `pve-4` may have known this before it could tell of it as an event.
+        // `pve-4` may have learned this before it started emitting events.
         if agent.name() != "pve-4" {
             until("it is an event", LATER, told, |told| told.contains("unaccepted"));
         }
@@ -86,7 +85,7 @@ fn who_came_beyond_the_uses_is_told_everywhere_and_lets_nobody_in_until_it_is_ac
     fleet[0].cli(&["members"]).exits(0);
 }
 
-/// `pve-4` had made the invitation before it could know that it is one too many.
+/// `pve-4` issued the invitation before it could know that it is surplus.
 #[test]
 fn an_invitation_by_one_that_came_beyond_holds_again_once_it_is_accepted() {
     let (fleet, of_fourth) = with_one_too_many();
@@ -102,7 +101,7 @@ fn an_invitation_by_one_that_came_beyond_holds_again_once_it_is_accepted() {
     fifth.join(&of_fourth).expect("the same string holds");
 }
 
-/// What an agent shows of a member.
+/// Returns an agent's member list entry for `name`.
 fn row(agent: &Agent, name: &str) -> Value {
     agent.members().into_iter().find(|row| row["name"] == name).unwrap_or_default()
 }

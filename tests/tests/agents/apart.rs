@@ -1,5 +1,6 @@
-//! Memberships that ended unheard: a seed that was removed and did not know it, a node that left
-//! alone, two nodes that removed each other. Each of them is told, and nothing is lost on the way.
+//! Removals and leaves that some nodes miss: a seed that does not know it was removed, a node that
+//! leaves in isolation, and nodes that remove each other. Each node is eventually notified, and no
+//! data is lost.
 
 use std::time::Duration;
 
@@ -7,12 +8,12 @@ use peerage_tests::patience::{LATER, SOON, eventually, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// How soon an objection to a membership is told: the node asks about it again a while later, and
-/// once more where that call fails.
+/// Timeout for a rejected membership to be reported. The node checks again after a delay, and once
+/// more if that attempt fails.
 const TOLD_WITHIN: Duration = Duration::from_secs(90);
 
-/// The Data Center `north` of two nodes: the first has removed the second and does not run; the
-/// second runs and has not heard of it.
+/// Builds a cluster of two in which the first node has removed the second and is stopped. The
+/// second is running and unaware of its removal.
 fn with_a_seed_that_was_put_out() -> Fleet {
     let mut fleet = Fleet::found(2);
     fleet.kill(&[1]);
@@ -22,7 +23,7 @@ fn with_a_seed_that_was_put_out() -> Fleet {
     fleet
 }
 
-/// The newcomer was once an island: the members did not know it, and it did not know why.
+/// Otherwise the newcomer would be isolated: unknown to the members, and with no explanation.
 #[test]
 fn who_was_let_in_by_a_seed_that_had_been_put_out_is_told_and_comes_in_by_a_member() {
     let mut fleet = with_a_seed_that_was_put_out();
@@ -44,7 +45,7 @@ fn who_was_let_in_by_a_seed_that_had_been_put_out_is_told_and_comes_in_by_a_memb
     assert!(events(&newcomer).contains("contested"));
     let state = || status(&fleet[1])["node"]["state"].clone();
     until("the seed heard, too", LATER, state, |state| state == "removed");
-    // The newcomer goes on until its operator has saved what is on it.
+    // The newcomer keeps running so that its operator can save its settings.
     assert_eq!(newcomer.fields("a/b"), json!({"x": 1}));
     let settings = newcomer.cli(&["settings", "export"]).exits(0).stdout;
 
@@ -74,7 +75,7 @@ fn a_seed_that_was_put_out_tells_joiners_how() {
     failure.says(&["was removed from north", "on pve-1"]);
 }
 
-/// The other members once showed such a node as down for good.
+/// Otherwise the other members would show the node as down forever.
 #[test]
 fn who_leaves_while_nobody_hears_is_told_so_and_tells_the_others_when_they_look_for_it() {
     let mut fleet = Fleet::found(2);
@@ -85,7 +86,7 @@ fn who_leaves_while_nobody_hears_is_told_so_and_tells_the_others_when_they_look_
     assert!(notice.contains("no other member") && notice.contains("peerage remove pve-2"));
     let kept = fleet[1].status()["notice"].to_string();
     assert!(kept.contains("no other member"), "{kept}");
-    // The node keeps what it has to tell the others over a restart.
+    // The pending leave notification survives a restart.
     fleet.kill(&[1]);
     fleet[1].restart();
 
@@ -109,7 +110,7 @@ fn who_leaves_while_others_hear_or_as_the_last_has_nothing_left_to_do() {
     assert_eq!((&last["told"], &last["notice"]), (&json!([]), &Value::Null));
 }
 
-/// Neither node listens to the other, and there is no third node that could tell them.
+/// Each node rejects the other, and there is no third node to inform them.
 #[test]
 fn two_who_put_each_other_out_are_both_told_and_keep_what_they_have() {
     let mut fleet = with_a_seed_that_was_put_out();
@@ -133,7 +134,7 @@ fn two_who_put_each_other_out_are_both_told_and_keep_what_they_have() {
     assert_eq!(fleet[1].fields("a/b"), json!({"x": 2}));
 }
 
-/// A third member that hears of both removals settles them, in the same way for all.
+/// A third member that learns of both removals resolves them the same way for all.
 #[test]
 fn of_two_who_put_each_other_out_those_are_out_of_whom_the_others_heard() {
     let mut fleet = Fleet::found(4);
@@ -144,7 +145,7 @@ fn of_two_who_put_each_other_out_those_are_out_of_whom_the_others_heard() {
     fleet.kill(&[0, 2]);
     fleet[1].restart();
     fleet[3].restart();
-    // The second node may not have met the fourth yet, so it is forced.
+    // The second node may not have connected to the fourth yet, hence `--force`.
     fleet[1].cli(&["remove", "pve-1", "--force"]).exits(0);
     let state = || fleet[3].state_of("pve-1");
     until("the fourth has heard", LATER, state, |state| state == "removed");
@@ -168,12 +169,12 @@ fn of_two_who_put_each_other_out_those_are_out_of_whom_the_others_heard() {
     }
 }
 
-/// What the agent says of itself; nothing while it is on its way out.
+/// Returns the agent's status, or null if it does not respond while it leaves.
 fn status(agent: &Agent) -> Value {
     agent.client().get("status").unwrap_or_default()
 }
 
-/// What the agent says that happened.
+/// Returns the output of `peerage events`.
 fn events(agent: &Agent) -> String {
     agent.cli(&["events"]).exits(0).stdout
 }
@@ -182,7 +183,7 @@ fn events(agent: &Agent) -> String {
 mod system {
     use super::*;
 
-    /// The node was once told that it had left, which it knew, and nothing of its return.
+    /// The notice must be about the void rejoin, not about the earlier leave.
     #[test]
     fn who_left_and_came_back_by_a_seed_that_had_been_put_out_is_told() {
         let mut fleet = Fleet::found(3);
@@ -208,7 +209,7 @@ mod system {
         assert_eq!(fleet[0].state_of("pve-3"), "left");
     }
 
-    /// Each side had two nodes, so that no node was alone, and once none of the four was ever told.
+    /// Each side has two nodes, so no node is isolated. All four must still be notified.
     #[test]
     fn of_two_groups_that_put_each_other_out_every_node_is_told_by_whom_and_what_to_do() {
         let mut fleet = Fleet::found(4);
@@ -224,7 +225,7 @@ mod system {
         fleet.kill(&[0, 2]);
         fleet[1].restart();
         fleet[3].restart();
-        // A node that reaches less than half of the members removes nobody unless it is forced to.
+        // A node that reaches fewer than half of the members needs `--force` to remove one.
         let mate = || fleet[1].state_of("pve-4");
         until("they meet", LATER, mate, |state| state == "alive");
         put_out(&fleet, 1, 3, ["pve-1", "pve-3"]);
@@ -252,7 +253,7 @@ mod system {
                 assert!(said.contains(&word), "{word:?} is not in {said}");
             }
             assert!(events(agent).contains("contested"));
-            // The node finds out about each of the two that it removed by itself, one after the other.
+            // The node learns about each of the two nodes that it removed separately.
             let of_both = || {
                 let rows = agent.members();
                 let notices = status(agent)["notices"].to_string();

@@ -1,4 +1,4 @@
-//! Backups: made by agents that run, read without one, and brought back.
+//! Backups: creating them on a running agent, reading them offline, and restoring them.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-/// The exit codes of a command that failed, that found nothing, and that a rule forbids.
+/// Exit code for a failed command.
 const FAILED: i32 = 1;
 const NOT_FOUND: i32 = 3;
 const REFUSED: i32 = 4;
@@ -35,7 +35,7 @@ fn a_backup_is_made_while_the_node_runs_and_is_read_without_an_agent() {
     assert_eq!((metadata.mode() & 0o777, &json!(metadata.len())), (0o600, &told["bytes"]));
     tells(&fleet[0], "made a backup of north");
 
-    // No agent is asked.
+    // These commands work without an agent.
     let socket = fleet[0].file("nobody.sock");
     let alone = |words: &[&str]| {
         let mut command = peerage_tests::command::peerage();
@@ -62,7 +62,7 @@ fn a_backup_founds_a_new_data_center_with_the_same_settings_and_users() {
     let fleet = Fleet::found(2);
     fleet[0].set("storages/nas1", json!({"server": "10.0.0.9", "size": 3}));
     fleet[0].set("storages/nas1", json!({"size": 4}));
-    // More than one request carries.
+    // More data than fits in one request.
     for name in ["a", "b", "c"] {
         fleet[0].set(&format!("large/{name}"), json!({"text": "x".repeat(700_000)}));
     }
@@ -104,7 +104,7 @@ fn a_backup_founds_a_new_data_center_with_the_same_settings_and_users() {
     let kept = new.cli(&["restore", history, "--dry-run", "--json"]).exits(0).json();
     assert_eq!((&told["backup"]["identity"], &kept["identity"]), (&json!(true), &json!(false)));
 
-    // It is a Data Center like any other: it outlives a restart, and lets others in.
+    // The restored cluster is fully functional: it survives a restart and admits nodes.
     let mut new = new;
     new.stop();
     new.restart();
@@ -115,8 +115,8 @@ fn a_backup_founds_a_new_data_center_with_the_same_settings_and_users() {
     until("it has the settings", LATER, read, |fields| fields["size"] == 4);
 }
 
-/// Each side of a partition may write as much to a document as one write may. A backup with such a document
-/// could not be restored at all, and the document could not even be removed.
+/// Each side of a partition may fill a document up to the size limit of one write. The merged,
+/// oversized document must not prevent a restore, and must remain removable.
 #[test]
 fn what_two_sides_wrote_too_large_or_in_conflict_is_left_out_by_name() {
     let mut fleet = Fleet::found(2);
@@ -240,8 +240,8 @@ fn a_backup_of_another_node_comes_through_this_one_and_its_private_keys_do_not()
     assert!(!keys.exists());
 }
 
-/// What the node wrote after the backup comes back from the others, and what it writes then is not taken
-/// for something that they know.
+/// The node recovers its post-backup writes from the other members, and its new writes are not
+/// mistaken for changes that they already know.
 #[test]
 fn a_lost_host_becomes_its_node_again_and_loses_nothing_that_others_had() {
     let mut fleet = Fleet::found(3);
@@ -257,7 +257,7 @@ fn a_lost_host_becomes_its_node_again_and_loses_nothing_that_others_had() {
     fleet.converged();
     fleet[2].stop();
     fs::remove_dir_all(fleet[2].data()).unwrap();
-    // The host was installed anew, and its agent has started once.
+    // Simulate a reinstalled host whose agent has started once.
     fleet[2].restart();
     let data = fleet[2].data().to_str().unwrap().to_owned();
     let back = ["--identity", "--yes", "--data-dir", &data];
@@ -308,7 +308,8 @@ fn each_refusal_says_the_way_out_and_changes_nothing() {
         said.says(&["is damaged", "take another backup"]);
         alone.cli(&["settings", "list", "--in", other.to_str().unwrap()]).exits(REFUSED);
     }
-    // The format stands behind 14 bytes, and the first eight bytes of a checksum behind 56.
+    // The format version is at offset 14, and the first eight bytes of the checksum are at offset
+    // 56.
     let mut newer = whole.clone();
     newer[15] = 2;
     let sum = Sha256::digest(&newer[..56]);
@@ -339,7 +340,7 @@ fn restore(agent: &Agent, file: &Path, more: &[&str]) -> Ran {
     agent.cli(&[&["restore", file.to_str().unwrap()], more].concat())
 }
 
-/// Checks that an event of this agent says so.
+/// Asserts that the agent's events contain `words`.
 #[track_caller]
 fn tells(agent: &Agent, words: &str) {
     let events = agent.cli(&["events"]).exits(0).stdout;
@@ -354,10 +355,11 @@ mod system {
 
     use super::*;
 
-    /// A user without any rights, and its group.
+    /// The UID and GID of an unprivileged user.
     const NOBODY: u32 = 65534;
 
-    /// On a packaged host the folder belongs to the agent's user, who may not read the backup of root.
+    /// On a packaged host the data directory belongs to the agent's user, who cannot read root's
+    /// backup file.
     #[test]
     fn root_brings_a_backup_into_a_folder_as_its_owner() {
         if !rustix::process::geteuid().is_root() {

@@ -1,5 +1,5 @@
-//! Wrong clocks: the members see and tell them, a node whose clock is far off does not write, and
-//! nobody else's clock follows it.
+//! Clock skew: members detect and report it, a node with a large skew refuses writes, and its clock
+//! does not drag the others along.
 
 use std::time::{Duration, Instant};
 
@@ -8,14 +8,14 @@ use peerage_tests::hostile::{Hostile, Manner, now};
 use peerage_tests::patience::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 
-/// How soon a node judges its clock after the clock was set. The node asks the others at once, and
-/// where an answer is late, again after a minute and a bit.
+/// Timeout for a node to assess its clock after a change. It queries the others immediately, and
+/// again after about a minute if a response is late.
 const JUDGED: Duration = Duration::from_secs(90);
 
-/// Long enough for each agent to have looked at its clock, and more.
+/// Long enough for every agent to have checked its clock several times.
 const A_FEW_LOOKS: Duration = Duration::from_secs(5);
 
-/// On a busy host, agents with one and the same clock warned that theirs was seconds ahead.
+/// A request delayed on a busy host must not make an agent believe that its clock is ahead.
 #[test]
 fn a_question_that_waited_causes_no_warning_and_one_from_the_future_does() {
     let mut fleet = Fleet::found(2);
@@ -23,7 +23,7 @@ fn a_question_that_waited_causes_no_warning_and_one_from_the_future_does() {
     let ask = |ahead_ms| {
         let wall_ms = now().wall_ms.saturating_add_signed(ahead_ms);
         let (node, question) = (peer.others()[0], ClockReading { wall_ms }.encode());
-        // The agent closes the connection when it calls the peer down.
+        // The agent closes the connection when it declares the peer down.
         let _ = peer.try_connect();
         peer.run(peer.mesh().ask(node, StreamKind::Clock, &question, LATER)).is_ok()
     };
@@ -38,12 +38,12 @@ fn a_question_that_waited_causes_no_warning_and_one_from_the_future_does() {
     until("it is warned", JUDGED, seen, |(_, told)| told.contains("s behind"));
 }
 
-/// What the operator is told first; empty where all is well.
+/// Returns the message of the most important notice, or an empty string.
 fn notice(agent: &Agent) -> String {
     agent.status()["notice"]["message"].as_str().unwrap_or_default().to_owned()
 }
 
-/// The messages of all events of a kind that an agent knows.
+/// Returns the messages of an agent's events of this kind.
 fn events(agent: &Agent, kind: &str) -> Vec<String> {
     let mut stream = agent.events("events?follow=false");
     let mut found = Vec::new();
@@ -65,7 +65,7 @@ mod system {
 
     use super::*;
 
-    /// The exit code of a command that a rule forbids.
+    /// Exit code for a refused command.
     const REFUSED: i32 = 4;
 
     #[test]
@@ -94,7 +94,7 @@ mod system {
         assert_eq!(told.len(), 2, "warned once, and told once that it is over: {told:?}");
     }
 
-    /// The hellos of the others look like messages that waited, so the node has to ask them.
+    /// The other nodes' hellos look like delayed messages, so the node has to query their clocks.
     #[test]
     fn a_node_that_starts_with_a_clock_that_is_seconds_ahead_is_warned() {
         let library = faketime::library();
@@ -121,7 +121,7 @@ mod system {
             let refused = fleet[2].cli(&["settings", "set", "a/b", "x=1"]).exits(REFUSED);
             refused.says(&["clock", "2 min", figure, "the median of 2 other nodes", "timedatectl"]);
             fleet[2].cli(&["rename", "pve-1", "other"]).exits(REFUSED).says(&["clock"]);
-            // The node takes in what the others write, and the others are not even warned.
+            // The node still receives the others' writes, and the others get no warning.
             fleet[0].set("c/d", json!({ "shift": shift }));
             fleet.all_read("c/d", &json!({ "shift": shift }));
             assert_eq!((notice_of(&fleet[0]), notice_of(&fleet[1])), (Value::Null, Value::Null));
@@ -150,8 +150,8 @@ mod system {
         fleet.all_read("by/pve-2", &json!({"x": 1}));
     }
 
-    /// A seed with a wrong clock once took the joiner's clock for wrong and the token for expired. The
-    /// joiner was told so, and asked no other seed.
+    /// A seed with a wrong clock must not blame the joiner's clock or the token's expiry, and the
+    /// joiner must try other seeds.
     #[test]
     fn a_seed_with_a_wrong_clock_keeps_nobody_out() {
         let library = faketime::library();
@@ -180,7 +180,7 @@ mod system {
         fleet.all_see_all();
     }
 
-    /// In a Data Center of two nobody knows whose clock is wrong, so each node judges by its own.
+    /// With two members it is unknown whose clock is wrong, so each trusts its own.
     #[test]
     fn a_joiner_that_one_seed_refuses_for_its_clock_is_let_in_by_the_next() {
         let library = faketime::library();
@@ -215,7 +215,7 @@ mod system {
             let mut fleet = fleet_of(4, &library);
             fleet[0].set("a/b", json!({"x": 1}));
             fleet.all_read("a/b", &json!({"x": 1}));
-            // Two nodes are away and come back with wrong clocks. One of them is removed meanwhile.
+            // Two nodes go offline and return with wrong clocks. One of them is removed meanwhile.
             fleet.kill(&[2, 3]);
             fleet[0].cli(&["remove", "pve-4"]).exits(0);
             fleet[0].cli(&["settings", "unset", "a/b"]).exits(0);
@@ -226,7 +226,7 @@ mod system {
             fleet[3].restart();
 
             let removed = fleet.take(3);
-            // The agent answers nothing for the moment in which its membership ends.
+            // The agent briefly stops responding when its membership ends.
             let status = || removed.client().get("status").unwrap_or_default();
             let state = || status()["node"]["state"].clone();
             until("it is told", LATER, state, |state| state == "removed");
@@ -238,7 +238,8 @@ mod system {
         }
     }
 
-    /// The node with the wrong clock was alone when it started, so nobody could tell it, and it wrote.
+    /// The node with the wrong clock starts alone, so it cannot detect the skew and accepts a
+    /// write.
     #[test]
     fn what_was_written_by_a_clock_far_ahead_is_merged_and_drags_nobody_along() {
         let library = faketime::library();
@@ -253,7 +254,7 @@ mod system {
 
         fleet.all_read("by/wrong", &json!({"x": 1}));
         fleet[0].set("by/right", json!({"x": 1}));
-        // What the right clock writes also holds over the value from the future.
+        // A write with a correct clock also overrides the value from the future.
         fleet[0].set("by/wrong", json!({"x": 2}));
         fleet.all_read("by/wrong", &json!({"x": 2}));
         let history = fleet[0].client().get("history/by/right").unwrap();
@@ -263,7 +264,7 @@ mod system {
         assert!(at_ms <= now_ms + 60_000, "{stamp} is {} ms ahead", at_ms.saturating_sub(now_ms));
     }
 
-    /// The monotonic clock goes on, so no timer fires early or late, and nobody is called dead.
+    /// The monotonic clock is unaffected, so timers fire on time and no node is declared down.
     #[test]
     fn a_clock_that_jumps_back_and_forth_makes_nobody_go_down() {
         let library = faketime::library();
@@ -282,7 +283,8 @@ mod system {
         assert!(fleet[2].status()["uptime_s"].as_u64().unwrap() < 3_600);
     }
 
-    /// A fleet whose last node has a clock of its own; with four, the last two.
+    /// Builds a fleet in which the last node has an adjustable clock; with four nodes, the last two
+    /// do.
     fn fleet_of(nodes: usize, library: &str) -> Fleet {
         let mut fleet = Fleet::start(1);
         fleet[0].create("north");
@@ -300,7 +302,7 @@ mod system {
         fleet
     }
 
-    /// A member as an agent sees it.
+    /// Returns an agent's member list entry for `name`.
     fn member(agent: &Agent, name: &str) -> Value {
         agent.members().into_iter().find(|member| member["name"] == name).unwrap_or_default()
     }

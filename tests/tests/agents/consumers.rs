@@ -1,5 +1,5 @@
-//! Hooks and templates: what is set once is used by the programs of each node, and no setting can do more there
-//! than root has listed.
+//! Hooks and templates: settings are applied to the programs on each node, and can do no more than
+//! root's allowlist permits.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -10,7 +10,8 @@ use peerage_tests::patience::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// An agent in a Data Center, with hands that list this. `DIR` stands for the agent's folder.
+/// Starts a single-node cluster and a helper with this allowlist. `DIR` expands to the agent's
+/// directory.
 fn handed(name: &str, list: &str) -> (Agent, Hands) {
     let agent = Agent::start(name);
     agent.create("north");
@@ -22,7 +23,7 @@ fn about(agent: &Agent, list: &str) -> String {
     list.replace("DIR", agent.file("").display().to_string().trim_end_matches('/'))
 }
 
-/// A folder `conf` of the agent, in which files may be written.
+/// Creates and returns the agent's writable directory `conf`.
 fn conf(agent: &Agent) -> PathBuf {
     let folder = agent.file("conf");
     fs::create_dir_all(&folder).expect("it can be made");
@@ -31,20 +32,20 @@ fn conf(agent: &Agent) -> PathBuf {
 
 const CONF: &str = "[[folder]]\npath = 'DIR/conf'\n";
 
-/// A command that notes each run with what it reads.
+/// A command that appends its input and a marker to a file on each run.
 const TELL: &str = "[command.tell]\nrun = ['sh', '-c', '(cat; echo .) >>DIR/told']\n";
 
 fn read(file: &Path) -> String {
     fs::read_to_string(file).unwrap_or_default()
 }
 
-/// Waits until a file says this.
+/// Waits until a file has exactly this content.
 #[track_caller]
 fn says(file: &Path, expected: &str) {
     until(&format!("{} says it", file.display()), LATER, || read(file), |now| now == expected);
 }
 
-/// Ends a process that a command of the test left running.
+/// Kills a process that a test command left running.
 fn kill(pid: i32) {
     let pid = rustix::process::Pid::from_raw(pid).expect("it is a process");
     let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
@@ -162,7 +163,7 @@ fn a_command_that_hangs_is_ended_and_holds_up_nobody_else() {
 
 #[test]
 fn what_was_cut_off_is_done_again_by_the_next_process() {
-    // It waits until it may go on, or the test is over.
+    // The command blocks until it is released or the test ends.
     let slow = "[command.slow]\nrun = ['sh', '-c', \
                 'echo >>DIR/began; until test -e DIR/go || ! test -e DIR/conf; do sleep 0.1; done']\n";
     let (mut agent, mut hands) = handed("pve-1", &format!("{CONF}{TELL}{slow}"));
@@ -171,7 +172,7 @@ fn what_was_cut_off_is_done_again_by_the_next_process() {
     agent.set("templates/app", json!({"text": "1\n", "file": file, "reload": "tell"}));
     says(&agent.file("told"), ".\n");
 
-    // The hands are killed while a command judges the new file, which has its place already.
+    // Kill the helper while the check command runs on the new file, which is already in place.
     agent.set("templates/app", json!({"text": "2\n", "check": "slow"}));
     until("it is judged", SOON, || read(&began), |began| !began.is_empty());
     hands.kill();
@@ -186,7 +187,7 @@ fn what_was_cut_off_is_done_again_by_the_next_process() {
         "nothing is left beside it"
     );
 
-    // The agent is killed after the file has changed, and before anything was reloaded.
+    // Kill the agent after the file has changed but before the reload completes.
     fs::remove_file(agent.file("go")).expect("it is there");
     fs::remove_file(&began).expect("it is there");
     agent.set("templates/app", json!({"text": "3\n", "check": "tell", "reload": "slow"}));
@@ -237,7 +238,7 @@ fn a_host_follows_names_time_and_trust_where_root_turned_that_on() {
                 [follow.trust]\nfolder = 'DIR/ca'\nrun = ['sh', '-c', 'ls DIR/ca >>DIR/ran']\n\
                 [follow.time]\nfile = 'DIR/time/sources'\nform = 'chrony'\n";
     let _hands = Hands::beside(&agent, &about(&agent, list));
-    // Any change of the section makes the host look whether it is to follow.
+    // Any change to a section makes the host check whether it should apply it.
     agent.set("hosts", json!({"comment": "x"}));
     agent.set("trust/corp", json!({"comment": "x"}));
     agent.set("time", json!({"comment": "x"}));
@@ -340,7 +341,8 @@ fn a_thousand_writes_one_after_the_other_are_one_reload_unless_that_may_not_wait
     assert_eq!(read(&agent.file("told")), ".\n.\n");
 }
 
-/// The command had taken a new document and then failed. It never heard that the document was removed.
+/// A command may have applied a new document before failing, so it must still be notified of the
+/// removal.
 #[test]
 fn a_hook_that_failed_hears_of_a_removal() {
     let (agent, hands) = handed("pve-1", "[command.tell]\nrun = ['false']\n");
@@ -378,7 +380,7 @@ mod system {
         }
         assert!(agent.try_set("templates/any", template("conf/../x")).is_err());
 
-        // A link that somebody planted in the folder is not followed.
+        // A symlink planted in the directory is not followed.
         fs::write(agent.file("mine"), "mine").expect("it can be written");
         symlink(agent.file("mine"), folder.join("link")).expect("it can be made");
         symlink(agent.file(""), folder.join("up")).expect("it can be made");
@@ -388,7 +390,7 @@ mod system {
         fails_with(&agent, "templates/up", "conf/up/mine");
         assert_eq!(read(&agent.file("mine")), "mine");
 
-        // Secrets stay out of folders in which root does not allow them.
+        // Secrets are written only to directories in which root allows them.
         let set = "settings set storage/w1 type=cifs server=10.0.0.9 share=b path=/w username=u password=-";
         agent.cli_with(&set.split(' ').collect::<Vec<_>>(), "hunter2").exits(0);
         let text = "{{ setting('storage/w1').password|default('none') }}\n";

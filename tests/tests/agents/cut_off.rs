@@ -1,10 +1,10 @@
-//! Hosts that are cut off, and hosts that all have new addresses: an agent's notice is first about
-//! its own host, no member is removed by a slip, and there is a way back.
+//! Isolated hosts, and clusters whose addresses all change: an agent suspects its own host first,
+//! members are not removed by mistake, and the cluster can be reconnected.
 
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
-/// The exit code of a command that a rule forbids.
+/// Exit code for a refused command.
 const REFUSED: i32 = 4;
 
 #[test]
@@ -34,8 +34,8 @@ mod system {
 
     use super::*;
 
-    /// A node that was cut off once advised to remove all others. After that and a heal it had the Data
-    /// Center for itself.
+    /// An isolated node must not advise removing all others, which would leave it alone in the
+    /// cluster after the link returns.
     #[test]
     fn a_node_whose_cable_is_out_speaks_of_itself_and_removes_nobody() {
         let Some(lab) = Lab::built(Layout::of(4)) else { return };
@@ -64,7 +64,7 @@ mod system {
         said.says(&["this node reaches nobody; eth0 is down", "this host's cable"]);
         let events = || fleet[0].cli(&["events"]).exits(0).stdout;
         until("it is an event", SOON, events, |told| told.contains("eth0 is down"));
-        // The others speak of this node, and not of themselves.
+        // The others blame this node, not themselves.
         fleet[1..].iter().for_each(|agent| {
             let down = || agent.state_of("pve-1");
             until("it is missed", LATER, down, |state| state == "down");
@@ -79,7 +79,7 @@ mod system {
         assert_eq!(fleet[0].members().len(), 4);
     }
 
-    /// Each side once took the other for dead, also the smaller one.
+    /// The minority side must not treat the majority as dead.
     #[test]
     fn of_two_sides_only_the_larger_puts_anybody_out_without_being_told_twice() {
         let Some(mut lab) = Lab::built(Layout::of(5)) else { return };
@@ -111,7 +111,7 @@ mod system {
         );
     }
 
-    /// Each node once saw only itself, for ever, and no command helped.
+    /// Without a way to reconnect, each node would see only itself forever.
     #[test]
     fn a_fleet_whose_addresses_all_change_at_once_meets_again_by_join_information() {
         let Some(mut lab) = Lab::built(Layout::of(3)) else { return };
@@ -136,7 +136,7 @@ mod system {
         }
         fleet[2].set("storages/nas2", json!({"x": 2}));
 
-        // The token need not admit anybody any more, so its invitation is revoked.
+        // The token need not be able to admit a node, so revoke its invitation.
         let invite = fleet[0].client().post("invites", &json!({"uses": 1})).unwrap();
         let (token, id) = (invite["token"].as_str().unwrap(), invite["id"].as_str().unwrap());
         fleet[0].cli(&["invite", "revoke", id]).exits(0);
@@ -153,17 +153,17 @@ mod system {
         assert!(
             fleet[1].cli(&["events"]).exits(0).stdout.contains("met pve-1 by Join Information")
         );
-        // Meeting a member that is met already succeeds at once.
+        // Reconnecting to a connected member succeeds immediately.
         fleet[1].cli(&["meet", token]).exits(0).says(&["met pve-1 of north"]);
     }
 
-    /// What the agent says first that a person should know.
+    /// Returns the message of the agent's most important notice.
     fn message(agent: &Agent) -> String {
         let status = agent.client().get("status").unwrap_or_default();
         status["notice"]["message"].as_str().unwrap_or_default().to_owned()
     }
 
-    /// What an agent says of a member.
+    /// Returns the message in an agent's member list entry for `name`.
     fn row(agent: &Agent, name: &str) -> String {
         let member = eventually("the member is listed", SOON, || {
             let members = agent.members();

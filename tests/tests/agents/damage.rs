@@ -1,5 +1,5 @@
-//! Disks that lose a bit or a file, seen from outside: the node stays who it is, or does not start
-//! and says why.
+//! Disk corruption and missing files: the node either keeps its identity, or refuses to start and
+//! explains why.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -9,16 +9,17 @@ use peerage_tests::patience::{LATER, until};
 use peerage_tests::{Agent, Fleet, Ran};
 use serde_json::{Value, json};
 
-/// The exit code of a start that fails until somebody helps: systemd leaves the agent alone.
+/// Exit code for a startup failure that needs an operator. systemd does not restart the agent after
+/// it.
 const NEEDS_SOMEBODY: i32 = 4;
 
-/// The length of the head of a record, behind which lies its name.
+/// Size of a journal record's header, which is followed by its name.
 const HEAD_LEN: usize = 36;
 
-/// The kind of a record of the journal that keeps a value under a name.
+/// The journal record kind for a named metadata value.
 const META: u8 = 4;
 
-/// The node once quit its Data Center by itself, and told nobody.
+/// The node must not silently drop out of its cluster.
 #[test]
 fn a_flipped_bit_in_the_record_of_the_data_center_is_told_and_costs_nothing() {
     let mut fleet = Fleet::found(3);
@@ -44,8 +45,8 @@ fn a_flipped_bit_in_the_record_of_the_data_center_is_told_and_costs_nothing() {
     fleet.all_see_all();
 }
 
-/// The node once started under another identity, called itself a member, and acknowledged writes
-/// that no other member took.
+/// The node must not start with another identity, claim membership, and acknowledge writes that no
+/// other member accepts.
 #[test]
 fn a_key_that_is_damaged_missing_or_another_nodes_stops_the_start_until_it_is_back() {
     let mut fleet = Fleet::found(2);
@@ -123,7 +124,7 @@ fn a_folder_of_an_older_format_is_refused_by_name_and_put_aside_by_a_reset() {
     assert_eq!(agent.status()["node"]["state"], "standalone");
 }
 
-/// The agent once wrote its process id into the file to which such a link pointed.
+/// Otherwise the agent could write its PID into the target of such a symlink.
 #[test]
 fn no_file_of_the_data_folder_is_opened_through_a_link() {
     for name in ["lock", "node.key", "journal", "node.about"] {
@@ -149,7 +150,7 @@ fn reset(agent: &Agent, data: &Path) -> Ran {
     agent.cli(&["reset", "--identity", "--yes", "--data-dir", data.to_str().unwrap()])
 }
 
-/// Flips one bit of what a journal keeps under a name.
+/// Flips one bit of the value that a journal stores under `name`.
 fn flip_value_of(name: &str, journal: &Path) {
     let mut bytes = fs::read(journal).unwrap();
     let is_record = |at: &usize| {

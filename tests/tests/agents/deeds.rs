@@ -1,4 +1,4 @@
-//! A host that was taken over: what it did is listed and taken back by one command on another node.
+//! A compromised host's actions can be listed and reverted with one command on another node.
 
 use peerage_tests::patience::{SOON, until};
 use peerage_tests::{Agent, Fleet};
@@ -12,7 +12,7 @@ fn what_an_owned_host_did_is_taken_back_and_what_others_wrote_meanwhile_stays() 
     fleet.all_read("dns/wan", &json!({"server": "10.0.0.2"}));
     fleet.all_read("dns/lan", &json!({"server": "10.0.0.1", "port": 53}));
 
-    // Somebody is root on pve-3: writes, removes, invites, and lets in a host of its own.
+    // An attacker with root on pve-3 writes, deletes, invites, and admits a host of their own.
     let owned = &fleet[2];
     owned.set("dns/lan", json!({"server": "6.6.6.6"}));
     owned.cli(&["settings", "unset", "dns/wan"]).exits(0);

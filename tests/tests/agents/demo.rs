@@ -1,4 +1,4 @@
-//! The demo, which is the first thing that a newcomer runs.
+//! Tests of `peerage demo`, the first command that a new user runs.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -12,7 +12,7 @@ use peerage_tests::patience::{LATER, SOON, until};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-/// How long the demo may take on a busy machine.
+/// Timeout for the demo on a busy machine.
 const DEMO_BOUND: Duration = Duration::from_secs(120);
 
 #[test]
@@ -60,7 +60,7 @@ fn demo(args: &[&str], temp: &Path) -> Child {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-/// Starts the demo and waits until it stays up: then it tells how to talk to the agents.
+/// Starts the demo and waits until it prints how to reach the agents.
 fn running(temp: &Path) -> Child {
     let mut child = demo(&["--nodes", "2"], temp);
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -86,7 +86,7 @@ fn nothing_is_left(temp: &Path) {
     until("no file is left", LATER, names, Vec::is_empty);
 }
 
-/// The command lines that speak of this folder.
+/// Returns the command lines of the processes that mention this directory.
 fn processes(temp: &Path) -> Vec<String> {
     let temp = temp.to_str().unwrap();
     let lines = fs::read_dir("/proc").unwrap().filter_map(|entry| {

@@ -1,4 +1,4 @@
-//! What is installed on a host, as far as it can be checked without one.
+//! Checks of the installed units and example files that need no real host.
 
 use std::fs;
 
@@ -18,8 +18,8 @@ fn the_unit_starts_the_agent_again_after_any_end_but_a_wrong_configuration() {
     assert_eq!(says("StartLimitIntervalSec"), "0", "however often");
     assert!(!unit.contains("SuccessExitStatus"), "nothing else counts as an end");
 
-    // The unit takes two exits as final: of a wrong configuration, and of a data folder that needs
-    // somebody.
+    // The unit treats two exit codes as final: a bad configuration, and a data directory that needs
+    // an operator.
     let exits = says("RestartPreventExitStatus");
     let exits: Vec<i32> = exits.split(' ').map(|exit| exit.parse().unwrap()).collect();
     let [is_final, needs_somebody] = exits[..] else { panic!("{exits:?}") };
@@ -41,12 +41,12 @@ fn the_example_config_shows_every_key_with_its_default() {
         example.lines().all(|line| line.is_empty() || line.starts_with('#')),
         "a fresh installation runs on the defaults"
     );
-    // The agent must take every key that the comments of the example offer.
+    // The agent must accept every key that is commented out in the example.
     let offered: String = example
         .lines()
         .filter_map(|line| line.strip_prefix('#'))
         .filter(|line| line.starts_with(|c: char| c.is_ascii_lowercase()))
-        // The agent takes only one of the two ways to join.
+        // The agent accepts only one of the two join options.
         .filter(|line| !line.starts_with("join_file"))
         .map(|line| format!("{line}\n"))
         .collect();
@@ -63,7 +63,7 @@ fn the_example_config_shows_every_key_with_its_default() {
 #[test]
 fn the_links_of_the_example_config_are_taken_as_they_stand() {
     let example = fs::read_to_string(binary::workspace().join("deploy/peerage.toml")).unwrap();
-    // The indented lines are tables that may be used as a whole.
+    // The indented lines are complete example tables.
     let tables: Vec<&str> = example.lines().filter_map(|line| line.strip_prefix("#    ")).collect();
     let file = tempfile::Builder::new().prefix("peerage-test-").suffix(".toml").tempfile().unwrap();
     fs::write(file.path(), tables.join("\n")).unwrap();
@@ -88,7 +88,7 @@ fn log_filter_of_the_example_config_selects_the_mesh() {
     assert!(lines.iter().all(|line| line.contains(" peerage_mesh")), "{lines:#?}");
 }
 
-/// A bound below what an agent may take would kill a sound agent, again after each start.
+/// A limit below an agent's legitimate use would kill a healthy agent after every start.
 #[test]
 fn the_units_bounds_are_above_what_an_agent_takes() {
     let unit = fs::read_to_string(binary::workspace().join("deploy/peerage.service")).unwrap();
@@ -97,7 +97,7 @@ fn the_units_bounds_are_above_what_an_agent_takes() {
         value.unwrap_or_else(|| panic!("no {key} in the unit")).to_owned()
     };
     let memory = says("MemoryMax").strip_suffix('M').unwrap().parse::<u64>().unwrap();
-    // The sum of the figures in the unit's comment.
+    // Sum the sizes listed in the unit's comment.
     let figure = |line: &str| -> Option<u64> {
         let (figure, rest) = line.strip_prefix('#')?.trim_start().split_once(' ')?;
         rest.starts_with("MB  ").then(|| figure.parse().ok())?
@@ -130,7 +130,7 @@ fn the_example_of_what_root_lists_is_taken_as_it_stands() {
     let _hands = Hands::beside(&agent, &tables.join("\n"));
     agent.set("hooks/any", json!({"run": "check-nginx", "wait": 0}));
     let why = || agent.cli(&["settings", "status", "hooks/any", "--json"]).exits(0).stdout;
-    // It is taken, and there may be no nginx here.
+    // The allowlist is accepted even if nginx is not installed here.
     let is_run =
         |why: &String| why.contains("\"why\":null") || why.contains("the command check-nginx");
     until("it is run", LATER, why, is_run);
@@ -144,15 +144,15 @@ mod system {
 
     use super::*;
 
-    /// The highest exposure that `systemd-analyze security` may find in each unit, in tenths. Root's part writes
-    /// files and runs commands that the host's root chose.
+    /// Maximum `systemd-analyze security` exposure score of each unit, in tenths. The helper's is
+    /// higher because it writes files and runs commands that root chose.
     const EXPOSURES_MAX: [(&str, &str); 2] =
         [("peerage.service", "20"), ("peerage-hands.service", "45")];
 
     #[test]
     fn the_units_are_valid_and_hardened() {
         require_programs(&["systemd-analyze"]);
-        // The binary is not installed here, so the test makes a root folder in which it is.
+        // The binary is not installed here, so build a fake root directory that contains it.
         let root = tempfile::Builder::new().prefix("peerage-test-").tempdir().unwrap();
         let at = |path: &str| root.path().join(path);
         for folder in ["bin", "usr/bin", "usr/lib/systemd/system"] {

@@ -1,4 +1,4 @@
-//! Ten agents: what grows with their number shows here first.
+//! A cluster of ten agents, which exposes problems that grow with cluster size.
 
 use std::time::Instant;
 
@@ -6,7 +6,7 @@ use peerage_tests::Fleet;
 use peerage_tests::patience::{LATER, eventually};
 use serde_json::json;
 
-/// How many agents there are.
+/// Number of agents.
 const NODES: usize = 10;
 
 #[test]

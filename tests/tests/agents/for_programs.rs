@@ -1,5 +1,5 @@
-//! What programs rely on: the OpenAPI document tells the truth, streams end where they are asked to,
-//! and monitoring can read how a node is doing.
+//! What API clients rely on: an accurate OpenAPI document, streams that end on request, and metrics
+//! for monitoring.
 
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -55,8 +55,8 @@ fn the_page_for_programs_names_every_operation_of_the_document() {
     assert!(paths.len() > 30, "{}", Value::from(paths.clone()));
 }
 
-/// Some clients, such as curl 7.88, lose an answer after which the server gives the request up, since
-/// nobody reads its body.
+/// Some clients, such as curl 7.88, lose the response if the server resets the stream because it
+/// did not read the request body.
 #[test]
 fn an_answer_over_http_2_comes_whole_although_nobody_reads_the_body_of_its_request() {
     let agent = Agent::start("pve-1");
@@ -87,11 +87,11 @@ mod system {
 
     use super::*;
 
-    /// How long the agent may be asked all that its document offers, in seconds.
+    /// Timeout for the schemathesis run, in seconds.
     const EXPLORING_MAX: &str = "240";
 
-    /// Asks for every operation with what its description allows and with what it does not. An answer that
-    /// the document does not tell is a failure, and so is every fault of the agent.
+    /// Calls every operation with valid and invalid input. Any undocumented response or server
+    /// error fails the test.
     #[test]
     fn the_agent_answers_as_its_openapi_document_says() {
         require_programs(&["schemathesis"]);
@@ -100,7 +100,7 @@ mod system {
         let datacenter = agent.status()["datacenter"]["id"].clone();
         agent.set("storages/nas1", json!({"size": 3}));
         let folder = tempfile::Builder::new().prefix("peerage-test-").tempdir().unwrap();
-        // Without a bound a stream or a wait would last as long as the tool pleases.
+        // Without these limits, a stream or a wait would last as long as the generated value says.
         let config = "[parameters]\n\"query.for\" = \"500ms\"\n\"query.timeout\" = \"1s\"\n";
         fs::write(folder.path().join("schemathesis.toml"), config).unwrap();
         let port = forwarded(&agent.socket());
@@ -111,11 +111,12 @@ mod system {
             .args([EXPLORING_MAX, "schemathesis", "--no-color", "run"])
             .arg(format!("http://127.0.0.1:{port}/api/v1/openapi.json"))
             .args(["--max-examples", "5", "--generation-deterministic", "--request-timeout", "30"])
-            // A rule may refuse what has the right form. On the socket nobody signs in.
+            // The agent may refuse well-formed input, and the socket needs no authentication.
             .args(["--exclude-checks", "positive_data_acceptance,ignored_auth"])
             // This one would register accounts at a real CA.
             .args(["--exclude-operation-id", "AddAccount"])
-            // After these the agent is no member any more, and the rest would only be refused.
+            // These would end the agent's membership, after which all other requests would be
+            // refused.
             .args(["--exclude-operation-id", "Leave", "--exclude-operation-id", "ResetIdentity"]);
         let explored = explore.output().unwrap();
 
@@ -158,13 +159,14 @@ mod system {
         assert!(checked.status.success() && said.is_empty(), "{said}");
     }
 
-    /// Forwards a port of loopback to a socket, for a tool that speaks only TCP. Returns the port.
+    /// Forwards a loopback port to a Unix socket, for a tool that supports only TCP. Returns the
+    /// port.
     fn forwarded(socket: &Path) -> u16 {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (port, socket) = (listener.local_addr().unwrap().port(), socket.to_owned());
         thread::spawn(move || {
             for client in listener.incoming() {
-                // An agent that is gone refuses the tool's connection, too.
+                // If the agent is gone, drop the tool's connection too.
                 let (Ok(client), Ok(agent)) = (client, UnixStream::connect(&socket)) else {
                     continue;
                 };

@@ -1,4 +1,4 @@
-//! How a Data Center comes into being, and how nodes come into it.
+//! Creating a cluster and joining it.
 
 use std::fs;
 use std::thread;
@@ -8,7 +8,7 @@ use peerage_tests::patience::{LATER, SOON, eventually, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// How often the joining of a node is cut short by a power cut.
+/// Number of joins that are interrupted by a crash.
 const CRASHES: u64 = 8;
 
 #[test]
@@ -106,8 +106,8 @@ fn a_node_joins_unattended_by_a_file() {
     });
 }
 
-/// This was seen on a host that cloud-init sets up: the file was there before its content. The
-/// agent read nothing, reported a refusal, and never looked again.
+/// With cloud-init, the file can exist before its content does. The agent must keep reading it
+/// instead of giving up.
 #[test]
 fn a_join_file_that_is_empty_half_written_or_refused_is_waited_for_by_name() {
     let mut fleet = Fleet::start(1);
@@ -168,8 +168,7 @@ fn a_node_joins_under_the_name_that_it_asks_for() {
     assert_eq!(fleet[1].status()["node"]["name"], "web-7");
 }
 
-/// The joiner's log once said of each join that a peer was not let in, "closed by peer: 0": the
-/// seed had dialled the joiner back, and hung up.
+/// The seed's dial-back, which it closes at once, must not be logged as a rejected peer.
 #[test]
 fn a_join_that_goes_well_is_no_refusal_in_any_log() {
     let fleet = Fleet::found(6);
@@ -232,14 +231,14 @@ fn a_second_join_completes_what_a_crash_cut_short() {
         thread::scope(|scope| {
             let (client, token) = (joiner.client(), &token);
             let answer = scope.spawn(move || client.post("join", &json!({ "token": token })));
-            // Joining takes some milliseconds: each round cuts a bit later into it.
+            // A join takes a few milliseconds. Each round interrupts it a little later.
             thread::sleep(Duration::from_millis(round * 3));
             joiner.kill();
             let _ = answer.join().expect("the client does not panic");
         });
 
         joiner.restart();
-        // Where the crash came after the last step there is nothing left to do.
+        // If the crash came after the last step, the node has already joined.
         if joiner.status()["datacenter"].is_null() {
             joiner.join(&token).unwrap_or_else(|failure| panic!("round {round}: {failure}"));
         }
@@ -252,7 +251,7 @@ fn a_second_join_completes_what_a_crash_cut_short() {
     assert_eq!(fleet[0].client().get("invites").unwrap()[0]["used"], CRASHES);
 }
 
-/// Lets a second node join by this way, and looks at both.
+/// Joins a second node with `way`, and checks both nodes.
 fn joins(way: impl FnOnce(&Agent, &str)) {
     let fleet = Fleet::start(2);
     fleet[0].create("north");
@@ -266,8 +265,8 @@ fn joins(way: impl FnOnce(&Agent, &str)) {
     fleet.all_read("storages/nas1", &json!({"path": "/srv"}));
 }
 
-/// Starts a second node that is told to join at its start, and starts it twice: a member ignores
-/// the token.
+/// Starts a second node that is configured to join at startup. Restarts it to check that a member
+/// ignores the token.
 fn joins_at_start(told: impl FnOnce(Agent, &str) -> Agent) {
     let mut fleet = Fleet::start(1);
     fleet[0].create("north");

@@ -1,13 +1,13 @@
-//! A store that was filled to its limit, and what then still goes on.
+//! Behaviour of a store that has reached its quota.
 
 use peerage_tests::patience::{SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// The exit code of a command that a rule forbids.
+/// Exit code for a refused command.
 const REFUSED: i32 = 4;
 
-/// A value of 0.9 MB.
+/// Returns a value of 0.9 MB.
 fn large(n: usize) -> Value {
     json!({ "text": n.to_string().repeat(900_000 / n.to_string().len()) })
 }
@@ -24,7 +24,8 @@ fn remove(agent: &Agent, n: usize) {
     agent.client().delete(&format!("settings/logs/{n}")).unwrap();
 }
 
-/// The same happened when four documents of 0.9 MB had been updated 29 times each, and removed.
+/// Four documents of 0.9 MB that are updated many times and then removed must not exhaust the
+/// quota.
 #[test]
 fn what_was_superseded_gives_its_room_back_and_compact_gives_back_the_disks() {
     let mut node = Agent::start("pve-1");
@@ -46,7 +47,7 @@ fn what_was_superseded_gives_its_room_back_and_compact_gives_back_the_disks() {
     let after = &compacted["after"];
     assert!(after["history_bytes"].as_u64() < Some(10_000), "{compacted}");
     assert!(compacted["after"]["journal_bytes"].as_u64() < Some(1_000_000), "{compacted}");
-    // The members may just be agreeing to forget what was removed, which is written, too.
+    // A GC round for the removed documents may be writing to the journal right now.
     let sizes = || {
         let on_disk = std::fs::metadata(node.data().join("journal")).unwrap().len();
         (on_disk, bytes(&node, "journal_bytes"))
@@ -60,8 +61,8 @@ fn what_was_superseded_gives_its_room_back_and_compact_gives_back_the_disks() {
     node.set("logs/0", large(1));
 }
 
-/// A change set a large value and a small one. The large one was superseded, and kept its room as
-/// long as the small one showed: 100 MB could be full of values that nobody saw.
+/// A change sets a large and a small value. Once the large one is superseded it must stop counting
+/// against the quota, even though the small one is still visible.
 #[test]
 fn what_was_superseded_gives_its_room_back_though_its_change_still_shows() {
     let mut fleet = Fleet::found(2);
@@ -91,8 +92,8 @@ fn what_was_superseded_gives_its_room_back_though_its_change_still_shows() {
     let refused = fleet[0].cli(&["settings", "revert", "logs/0", &stamp]).exits(REFUSED);
     refused.says(&["how text of logs/0 stood then is not kept any more"]);
 
-    // A node that starts again with what is left, and a newcomer that gets only that, show the same
-    // as a node that has all.
+    // A node restarted from the compacted state, and a newcomer that receives only that, show the
+    // same as a node with full history.
     fleet[0].stop();
     fleet[0].restart();
     let newcomer = Agent::start("pve-3");
@@ -111,8 +112,8 @@ mod system {
 
     use super::*;
 
-    /// 104 MB had been written in 116 documents, and all were removed: `status` said "0 documents,
-    /// 104.5 MB", every further write was refused for ever, and no command helped.
+    /// Removing all documents from a full store must free the quota, or every later write would be
+    /// refused forever.
     #[test]
     fn what_was_removed_gives_its_room_back_and_members_come_and_go_while_it_is_full() {
         let mut fleet = Fleet::found(2);
@@ -124,13 +125,13 @@ mod system {
 
         fill_up(&fleet[0]);
 
-        // The node tells of it in its notices and in `status`.
+        // The node reports it in its notices and in `status`.
         let status = fleet[0].status();
         let notices = status["notices"].as_array().unwrap();
         assert!(notices.iter().any(|notice| notice["kind"] == "store"), "{status}");
         fleet[0].cli(&["status"]).exits(0).says(&["the settings are nearly full", "unset"]);
 
-        // Members still come and go, and a newcomer gets all that is there.
+        // Members can still join and be removed, and a newcomer receives everything.
         let newcomer = Agent::start("pve-3");
         newcomer.join(&fleet[0].invite(json!({}))).unwrap();
         fleet.push(newcomer);
@@ -165,8 +166,8 @@ mod system {
         }
     }
 
-    /// Fills a node with documents `logs/0`, `logs/1`, ... until one is refused. Answers with how many
-    /// there are.
+    /// Writes documents `logs/0`, `logs/1`, ... until one is refused. Returns how many were
+    /// written.
     fn fill(agent: &Agent) -> usize {
         for n in 0..200 {
             let path = format!("settings/logs/{n}");
@@ -180,7 +181,7 @@ mod system {
         panic!("200 documents of 0.9 MB are no 100 MB");
     }
 
-    /// Fills the room that large documents leave, so that not even an invitation finds room.
+    /// Fills the remaining quota, so that not even an invitation would fit.
     fn fill_up(agent: &Agent) {
         let left = || bytes(agent, "limit_bytes") - bytes(agent, "live_bytes");
         let text = "x".repeat(usize::try_from(left()).unwrap() - 600);

@@ -1,17 +1,18 @@
-//! What the guide shows can be done as it is written there.
+//! Runs the commands in the guide exactly as written.
 //!
-//! The blocks of a topic that are fenced as `sh` run in their order in one shell, those fenced as
-//! `sh other` on a second host. What needs root, a terminal or a network is fenced as `text`.
+//! A topic's `sh` code blocks run in order in one shell, and its `sh other` blocks run against a
+//! second host. Commands that need root, a terminal or a network are in `text` blocks.
 
 use std::fs;
 use std::process::Command;
 
 use peerage_tests::{Agent, Ran, binary};
 
-/// How long the commands of a topic may take, in seconds.
+/// Timeout for the commands of one topic, in seconds.
 const TOPIC_MAX: &str = "120";
 
-/// The hosts before the commands of a topic: the first two topics begin earlier.
+/// Starts the hosts for a topic. They form a cluster, except in the first two topics, which set
+/// that up themselves.
 fn hosts(topic: &str) -> [Agent; 2] {
     let hosts = ["pve-1", "pve-2"].map(Agent::start);
     if topic != "first-steps" {
@@ -23,7 +24,8 @@ fn hosts(topic: &str) -> [Agent; 2] {
     hosts
 }
 
-/// The blocks of a text that are to run: whether on the second host, and the commands.
+/// Returns the runnable code blocks of a text: whether each is for the second host, and its
+/// commands.
 fn blocks(text: &str) -> Vec<(bool, String)> {
     let mut blocks = Vec::new();
     let mut lines = text.lines();

@@ -1,4 +1,4 @@
-//! What a member that was taken over cannot do to the others.
+//! Limits on what a compromised member can do to the others.
 
 use std::time::{Duration, Instant};
 
@@ -20,26 +20,26 @@ use serde_bytes::ByteBuf;
 use serde_json::json;
 use tokio::time::timeout;
 
-/// How often the others dial a member that refuses them until a test is content.
+/// Number of rejected dials that a test waits for.
 const DIALS: u64 = 6;
 
-/// By how much an agent may grow while it is told a lot.
+/// Maximum memory growth of an agent under a flood, in bytes.
 const MORE_BYTES: f64 = 30e6;
 
-/// How long a write may take while a hostile member sends all that it can.
+/// Maximum write latency while a compromised member floods the node.
 const WRITE_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long frames may go unmerged before they count as dropped.
+/// Time after which unmerged frames count as dropped and are pushed again.
 const PUSH_AGAIN_AFTER: Duration = Duration::from_secs(5);
 
-/// A member answered whoever dialled it that another host with that node's key was alive, and the node
-/// put itself aside for good.
+/// A member must not be able to shut other nodes out by claiming that their keys are in use on
+/// another host.
 #[test]
 fn a_member_that_calls_others_copies_puts_none_of_them_out() {
     let mut fleet = Fleet::found(3);
     let mut taken = fleet.take(2);
     let start = |boot| Start { boot, instance: 1 };
-    // It cannot sign with the key of the node that dials.
+    // It cannot sign with the dialling node's key.
     let word = TwinWord::sign(&Keypair::from_seed([9; 32]), start(1), start(2));
     let refusal = Refusal::new(RefusalCode::DuplicateIdentity, "another host has your key");
     let refusal = Refusal { evidence: vec![word.encode().into()], ..refusal };
@@ -55,8 +55,8 @@ fn a_member_that_calls_others_copies_puts_none_of_them_out() {
     fleet.all_read("a/b", &json!({"x": 1}));
 }
 
-/// Each frame of changes that were known already was verified anew in the agent's one thread: it stood
-/// still for a second, and honest nodes were called down.
+/// Verifying known changes again would stall the agent's only thread, so that honest nodes would be
+/// declared down.
 #[test]
 fn a_member_that_says_the_same_without_end_holds_up_nobody() {
     let mut fleet = Fleet::found(3);
@@ -66,7 +66,8 @@ fn a_member_that_says_the_same_without_end_holds_up_nobody() {
         .map(|changes| PushFrame::Changes { changes, relay: false, receipt: false, floor: 0 })
         .map(|frame| frame.encode().into())
         .collect();
-    // The hostile member answers no probe. When it is called down, its unread frames are dropped.
+    // The compromised member answers no probes. When it is declared down, its unread frames are
+    // dropped.
     let mut pushed_at: Option<Instant> = None;
     let known = || {
         if pushed_at.is_none_or(|at| at.elapsed() >= PUSH_AGAIN_AFTER) {
@@ -101,26 +102,26 @@ fn a_member_that_says_the_same_without_end_holds_up_nobody() {
     assert!(more < MORE_BYTES, "it grew by {:.0} MB", more / 1e6);
 }
 
-/// How many frames a member pushes that have to wait.
+/// Number of frames with unmet dependencies that each member pushes.
 const WAITING: usize = 2_000;
 
-/// How long the change of a member may take to another one meanwhile.
+/// Maximum replication latency between honest members during that attack.
 const HEARD_WITHIN: Duration = Duration::from_millis(500);
 
-/// Frames that wait, such as for what they rest on, held all places, and so nobody else's changes were
-/// taken in.
+/// Frames that wait for their dependencies must not occupy all slots and block other members'
+/// changes.
 #[test]
 fn members_whose_changes_wait_hold_up_no_change_of_another() {
     let mut fleet = Fleet::found(4);
     let mut taken = [fleet.take(3), fleet.take(2)];
     let hostile = taken.each_mut().map(|agent| Hostile::takes_over(agent, Manner::Welcomes));
     for member in &hostile {
-        // Signed first: once connected, a member that answers no probe is soon called down.
+        // Sign first: once connected, a member that answers no probes is soon declared down.
         let changes = member.written(WAITING);
         member.connect();
         for change in changes {
             let changes = vec![ByteBuf::from(change.bytes().to_vec())];
-            // The members have agreed on nothing of that id.
+            // No GC watermark has this ID, so the frame has to wait.
             let frame = PushFrame::Changes { changes, relay: false, receipt: false, floor: 7 };
             assert!(member.push(&frame.encode().into()));
         }
@@ -139,7 +140,7 @@ fn members_whose_changes_wait_hold_up_no_change_of_another() {
     assert!(longest < HEARD_WITHIN, "{longest:?}");
 }
 
-/// One member began eight sessions and said nothing in them. Then nobody caught up with that node.
+/// One member that opens idle sync sessions must not prevent the others from syncing with a node.
 #[test]
 fn a_member_that_holds_sessions_keeps_no_other_from_one() {
     let mut fleet = Fleet::found(3);
@@ -151,7 +152,7 @@ fn a_member_that_holds_sessions_keeps_no_other_from_one() {
         member.run(async {
             let (send, mut recv) = member.mesh().open(node, StreamKind::Sync).await.ok()?;
             let first = timeout(SOON, read_frame(&mut recv, FRAME_BYTES_MAX)).await;
-            // The node speaks first, unless it refuses the session.
+            // The node sends the first frame, unless it refuses the session.
             first.ok()?.ok()??;
             Some((send, recv))
         })
@@ -163,8 +164,8 @@ fn a_member_that_holds_sessions_keeps_no_other_from_one() {
     assert!(begins(&other).is_some());
 }
 
-/// The founder was taken over, and signed settings under the numbers of the admissions that it had written. All
-/// nodes lost all members.
+/// A compromised founder signs settings with the same dots as the admissions that it wrote. This
+/// equivocation must not erase the roster.
 #[test]
 fn a_founder_that_signs_its_first_changes_anew_puts_nobody_out_and_all_name_it() {
     let mut fleet = Fleet::found(3);
@@ -221,7 +222,8 @@ fn a_member_that_claims_changes_which_nobody_signed_is_named() {
     until("it is named", SOON, || fleet[0].log(), |log| log.contains("pve-2 claims changes"));
 }
 
-/// Runs a session in which the member brings nothing, and says that it has seen this. Answers with what it got.
+/// Runs a sync session in which the member sends no changes and claims to have seen `vector`.
+/// Returns the changes received.
 fn session(member: &Hostile, agent: &Agent, vector: Vector) -> Vec<SignedChange> {
     let node = id(agent);
     member.run(async {

@@ -1,4 +1,4 @@
-//! Who a host is: copied disks, new identities, and hosts that were installed anew.
+//! Node identity: cloned disks, identity resets and reinstalled hosts.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +8,7 @@ use peerage_tests::patience::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// The exit code of a command that a rule forbids.
+/// Exit code of a refused command.
 const REFUSED: i32 = 4;
 
 #[test]
@@ -32,7 +32,7 @@ fn a_copied_disk_is_refused_while_the_original_goes_on_undisturbed() {
         copy.cli(command).exits(REFUSED).says(&["node.key", "reset"]);
     }
     assert!(copy.log().contains("node.key"), "the journal says so, too");
-    // No member took the copy for the original.
+    // No member mistook the clone for the original.
     fleet[2].set("a/b", json!({"x": 1}));
     fleet.all_read("a/b", &json!({"x": 1}));
     fleet.all_see_all();
@@ -55,8 +55,8 @@ fn a_copied_disk_is_refused_while_the_original_goes_on_undisturbed() {
     fleet.all_read("a/b", &json!({"x": 1}));
 }
 
-/// On its next start the copy once found the original away and took its place, and the original was
-/// refused when it came back.
+/// Otherwise a restarted clone could take over while the original is down, and the original would
+/// be refused on its return.
 #[test]
 fn a_copy_that_was_refused_stays_refused_until_it_takes_another_identity() {
     let mut fleet = Fleet::found(3);
@@ -92,7 +92,7 @@ fn a_copy_that_was_refused_stays_refused_until_it_takes_another_identity() {
     fleet.all_see_all();
 }
 
-/// The member that the two meet knows neither of them, or knows the copy first.
+/// The third-party member sees the clone either at the same time as the original or before it.
 #[test]
 fn of_two_copies_that_nobody_saw_start_the_later_is_refused() {
     for copy_is_met_first in [false, true] {
@@ -179,8 +179,8 @@ fn the_folder_of_a_stopped_agent_gets_a_new_identity() {
     assert_eq!(fs::read_dir(fleet[1].data().join("backup")).unwrap().count(), 1);
 }
 
-/// The Join Information in its configuration once let such a node join again at once, though its
-/// operator had just taken it out.
+/// The Join Information in the node's configuration must not make it rejoin right after its
+/// operator removed it.
 #[test]
 fn who_was_taken_out_and_takes_a_new_identity_joins_only_when_told_to() {
     for is_removed in [false, true] {
@@ -306,15 +306,15 @@ fn who_only_restarts_keeps_its_name_and_place() {
     assert_eq!(states(&fleet[0], "pve-3"), ["alive"]);
 }
 
-/// Waits until a node sees so many members alive, itself among them. A suspected member does not
+/// Waits until `agent` sees `count` members alive, including itself. Suspected members do not
 /// count.
 fn alive(agent: &Agent, count: usize) {
     let seen = || agent.status()["members"]["alive"].clone();
     until("those that are left show as alive", LATER, seen, |alive| *alive == count);
 }
 
-/// A copy of a node's disk, on a host of its own that is not started yet. The node runs again. A
-/// copy that is started now has the later boot number, which counts seconds.
+/// Clones a node's disk to a new, stopped agent and restarts the node. Boot numbers count seconds,
+/// so this waits until the clone would start with a higher one.
 fn copied(fleet: &mut Fleet, node: usize) -> Agent {
     fleet[node].stop();
     let copy = Agent::named(&format!("pve-{}", node + 1));
@@ -328,7 +328,7 @@ fn copied(fleet: &mut Fleet, node: usize) -> Agent {
     copy
 }
 
-/// Waits until an agent says that another host has its identity, and returns its status.
+/// Waits until the agent reports a duplicate identity, and returns its status.
 #[track_caller]
 fn refused(copy: &Agent) -> Value {
     until(
@@ -339,12 +339,12 @@ fn refused(copy: &Agent) -> Value {
     )
 }
 
-/// What an agent says of itself; nothing while its membership is just ending.
+/// Returns the agent's status, or null if the request fails while its membership is ending.
 fn said(agent: &Agent) -> Value {
     agent.client().get("status").unwrap_or_default()
 }
 
-/// The states of all members of a name, in order.
+/// Returns the sorted states of all members called `name`.
 fn states(agent: &Agent, name: &str) -> Vec<String> {
     let members = agent.members();
     let of_name = members.iter().filter(|member| member["name"] == name);
@@ -354,14 +354,14 @@ fn states(agent: &Agent, name: &str) -> Vec<String> {
     states
 }
 
-/// All that an agent told of a node so far.
+/// Returns the messages of the agent's events about node `name`.
 fn told_of(agent: &Agent, name: &str) -> Vec<String> {
     let mut events = agent.events("events?follow=false");
     let mut told = Vec::new();
     while let Some(event) = events.next(SOON) {
         let kind = event.data["kind"].as_str().unwrap_or_default();
         let message = event.data["message"].as_str().unwrap_or_default();
-        // A host that is late doubts others for a moment, and is answered.
+        // An overloaded host may briefly suspect its peers, which then refute the suspicion.
         let doubt = kind == "suspect" || message.ends_with(" alive: answered");
         if event.data["node"] == name && !["settings", "duplicate"].contains(&kind) && !doubt {
             told.push(message.to_owned());
@@ -379,10 +379,10 @@ mod system {
 
     use super::*;
 
-    /// A user without any rights, and its group.
+    /// UID and GID of the unprivileged user `nobody`.
     const NOBODY: u32 = 65534;
 
-    /// On a packaged host the folder belongs to the agent's user, and the person who resets it is root.
+    /// With the package, the agent's user owns the data directory, but root runs the reset.
     #[test]
     fn root_resets_a_folder_as_its_owner() {
         if !rustix::process::geteuid().is_root() {
@@ -411,14 +411,14 @@ mod system {
         assert_eq!(fleet[1].status()["datacenter"], Value::Null);
     }
 
-    /// Gives a folder, with all that is in it, to a user and its group.
+    /// Recursively changes the owner and group of a directory to `user`.
     fn give(folder: &Path, user: u32) {
         for path in within(folder) {
             chown(&path, Some(user), Some(user)).unwrap();
         }
     }
 
-    /// A folder, and all that is in it.
+    /// Returns a directory and all paths below it.
     fn within(folder: &Path) -> Vec<PathBuf> {
         let mut found = vec![folder.to_owned()];
         let mut looked_at = 0;

@@ -1,8 +1,8 @@
-//! Invitations as strings that lie about: in a shell's history, in the list of processes.
+//! Invitation tokens leak through shell history and the process list.
 //!
-//! `peerage join TOKEN` shows the whole token to every user of the host, and it stays in the shell's
-//! history; so did `peerage agent --join TOKEN`, for as long as the agent ran. A token was good for
-//! any number of hosts for a day.
+//! `peerage join TOKEN` exposes the token to every user of the host and leaves it in the shell
+//! history. So tokens are single-use by default, and `peerage agent --join TOKEN` removes the token
+//! from its command line.
 
 use std::fs;
 
@@ -45,7 +45,7 @@ fn a_token_that_was_used_is_dead() {
     fleet[2].cli(&["join", token.trim(), "--yes"]).exits(4).says(&["used", "peerage invite"]);
 }
 
-/// A token was once 505 characters long, and its QR code was wider than a terminal.
+/// The token must be short enough for its QR code to fit in a terminal.
 #[test]
 fn a_camera_reads_the_token_off_a_terminal() {
     let fleet = Fleet::start(2);
@@ -80,7 +80,7 @@ fn a_token_of_many_uses_is_to_be_pasted_where_no_other_user_sees_it() {
         assert_eq!(told["command"], "peerage join");
     }
     for command in ["join", "meet", "inspect"] {
-        // There is no terminal on which the command could ask.
+        // There is no terminal to prompt on.
         fleet[1].cli(&[command]).exits(2).says(&["Join Information", "stdin"]);
     }
     let token = fleet[0].cli(&["invite", "--uses", "any"]).exits(0).stdout;
@@ -106,7 +106,7 @@ fn an_agent_forgets_the_token_that_it_was_started_with() {
             let told = String::from_utf8_lossy(&told).into_owned();
             assert!(!told.contains("peerage1-"), "{file}: {told}");
         }
-        // The agent starts itself anew under another identity, with the same arguments.
+        // The agent re-executes itself with a new identity and the same arguments.
         agent.cli(&["leave", "--yes"]).exits(0);
         let was = agent.status()["node"]["id"].clone();
         agent.cli(&["reset", "--identity", "--yes"]).exits(0);
@@ -117,7 +117,7 @@ fn an_agent_forgets_the_token_that_it_was_started_with() {
     }
 }
 
-/// The uses of an invitation that was just made, as the list tells them.
+/// Returns the use limit that the invitation list shows for `made`.
 fn uses_of(agent: &Agent, made: &Value) -> Value {
     let invites = agent.client().get("invites").unwrap();
     let invites = invites.as_array().unwrap();
@@ -125,13 +125,13 @@ fn uses_of(agent: &Agent, made: &Value) -> Value {
     own["uses"].clone()
 }
 
-/// What opens a line of a QR code: black on white.
+/// ANSI prefix of each line of a QR code: black on white.
 const COLOURS: &str = "\x1b[30;107m";
 
-/// What the lines of a QR code say to a camera, which sees half a character as a square of light.
+/// Decodes a QR code printed to a terminal. Each character cell is two modules high.
 #[track_caller]
 fn photographed(lines: &[&str]) -> String {
-    /// Pixels on each side of a square.
+    /// Side length of a module, in pixels.
     const SIDE: usize = 5;
     let bare = |line: &&str| {
         let inner = line.strip_prefix(COLOURS).and_then(|line| line.strip_suffix("\x1b[0m"));
@@ -153,7 +153,7 @@ fn photographed(lines: &[&str]) -> String {
     codes[0].decode().expect("it reads").1
 }
 
-/// How many columns of a terminal a line of a QR code takes.
+/// Returns the width of a QR code line in terminal columns.
 fn columns(line: &str) -> usize {
     line.trim_start_matches(COLOURS).trim_end_matches("\x1b[0m").chars().count()
 }

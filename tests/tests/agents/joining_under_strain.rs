@@ -1,5 +1,4 @@
-//! Joining while seeds hang or have left, many hosts that join at once, and what a join must not
-//! leave behind.
+//! Joins with hung or departed seeds, concurrent joins, and resource leaks after a join.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,16 +9,16 @@ use peerage_tests::patience::{LATER, SOON, eventually, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// How long an agent that waits for nobody may take to stop.
+/// Maximum shutdown time of an agent that is not blocked on a peer.
 const PROMPT: Duration = Duration::from_secs(4);
 
-/// How many nodes come at once with an invitation of fewer uses.
+/// Number of nodes that join concurrently, more than the invitation allows.
 const COMERS: usize = 6;
 
-/// How many of these nodes the invitation admits.
+/// Use limit of the invitation.
 const USES: usize = 2;
 
-/// The agent once went on until it had given up every seed, and the service manager killed it.
+/// If shutdown waited for every seed to time out, the service manager would kill the agent.
 #[test]
 fn an_agent_that_is_told_to_stop_does_not_wait_for_a_seed_that_hangs() {
     let seed = Agent::start("pve-1");
@@ -36,8 +35,7 @@ fn an_agent_that_is_told_to_stop_does_not_wait_for_a_seed_that_hangs() {
     seed.resume();
 }
 
-/// The first seed answers that it belongs to no Data Center. The joiner once did not ask the
-/// others.
+/// The first seed replies that it is not in a cluster, so the joiner must try the others.
 #[test]
 fn a_token_admits_by_its_other_seeds_once_its_issuer_has_left() {
     let fleet = Fleet::found(2);
@@ -51,8 +49,7 @@ fn a_token_admits_by_its_other_seeds_once_its_issuer_has_left() {
     until("the node is seen by the seed that is left", SOON, state, |state| state == "alive");
 }
 
-/// Each address that the seed was still dialling back when another one answered once left a socket
-/// behind.
+/// Dial-backs that are still pending when another address responds must not leak their sockets.
 #[test]
 fn a_seed_keeps_nothing_of_a_join_but_the_member() {
     let seed = Agent::start("pve-1");
@@ -77,7 +74,8 @@ fn a_seed_keeps_nothing_of_a_join_but_the_member() {
 #[test]
 fn of_many_that_come_at_once_as_many_are_let_in_as_the_invitation_says() {
     let fleet = Fleet::found(2);
-    // The uses are exact where one seed counts them; another seed that is late may let one more in.
+    // The use limit is exact only if a single seed counts. A lagging second seed could admit one
+    // more.
     let token = fleet[0].invite(json!({"uses": USES, "strict": true}));
     let comers: Vec<_> = (3..3 + COMERS).map(|n| Agent::start(&format!("pve-{n}"))).collect();
 
@@ -94,7 +92,7 @@ fn of_many_that_come_at_once_as_many_are_let_in_as_the_invitation_says() {
     refused.for_each(|failure| _ = failure.says(&["used up"]));
 }
 
-/// The first invitation was once open again, and the second, which nobody had checked, was used up.
+/// The first invitation must stay used, and the second, which is never checked, must stay unused.
 #[test]
 fn a_member_that_lost_its_data_and_joins_again_uses_no_second_invitation() {
     let seed = Agent::start("pve-1");
@@ -123,7 +121,7 @@ fn a_member_that_lost_its_data_and_joins_again_uses_no_second_invitation() {
     assert_eq!(json!(used), json!({"pve-*": 1, "*-2": 0}));
 }
 
-/// Both renames once looked before either wrote, and both were told that they were done.
+/// Two renames must not both pass the name check before either is written.
 #[test]
 fn of_two_renames_at_once_to_one_name_one_is_refused() {
     let fleet = Fleet::found(3);
@@ -149,7 +147,7 @@ fn suffixed(member: &Value) -> bool {
     member["name"].as_str().is_some_and(|name| name.contains('~'))
 }
 
-/// How many UDP sockets the agent holds.
+/// Returns the number of UDP sockets that the agent has open.
 fn udp_sockets(agent: &Agent) -> usize {
     let process = format!("/proc/{}", agent.pid());
     let held: Vec<_> = fs::read_dir(format!("{process}/fd"))

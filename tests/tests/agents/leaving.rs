@@ -1,4 +1,4 @@
-//! How a node goes: it leaves by itself, or a member removes it for good.
+//! Leaving the cluster, and permanent removal by another member.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +8,7 @@ use peerage_tests::users::own_name;
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// The exit code of a command that a rule forbids.
+/// Exit code of a refused command.
 const REFUSED: i32 = 4;
 
 #[test]
@@ -63,7 +63,7 @@ fn a_node_that_is_removed_while_it_runs_stays_up_and_says_by_whom() {
     is_told(&fleet[1], "pve-1");
     let mut removed = fleet.take(1);
     fleet.all_see("pve-2", &["removed"], LATER);
-    // The node stays removed after a restart, whatever it says itself.
+    // The node stays removed after a restart, whatever it claims about itself.
     removed.kill();
     removed.restart();
     is_told(&removed, "pve-1");
@@ -77,8 +77,7 @@ fn a_node_that_is_removed_while_it_is_off_is_refused_when_it_comes() {
     fleet.all_read("a/b", &json!({"x": 1}));
     fleet.kill(&[2]);
     fleet[1].cli(&["remove", "pve-3"]).exits(0);
-    // The founder must have heard of the removal, since the member that removed the node is killed
-    // next.
+    // The first node must learn of the removal before the member that issued it is killed.
     fleet.all_see("pve-3", &["removed"], LATER);
     fleet.kill(&[1]);
 
@@ -103,7 +102,7 @@ fn the_old_disk_of_a_removed_node_stays_removed() {
     is_told(&fleet[2], "pve-1");
     fleet[2].stop();
     fleet[2].restore_disk(&disk);
-    // The node even writes before it meets any member.
+    // The node even writes before it connects to any member.
     fleet[0].pause();
     fleet[1].pause();
     fleet[2].restart();
@@ -137,7 +136,7 @@ fn a_removed_node_gets_in_neither_by_its_old_token_nor_by_a_new_one() {
     fleet.all_see("pve-2", &["removed"], SOON);
 }
 
-/// A host that was taken over put out all others, one after the other.
+/// Prevents a compromised host from removing all other members one by one.
 #[test]
 fn the_fourth_member_that_a_node_removes_stays_until_another_node_confirms_it() {
     let mut fleet = Fleet::found(6);
@@ -207,13 +206,13 @@ fn a_node_is_renamed_from_any_node() {
     fleet[0].cli(&["rename", "db-1", "pve-3"]).exits(REFUSED).says(&["pve-3", "taken"]);
 }
 
-/// All agents list the node as left, or not at all.
+/// Waits until all agents list the node as left, or no longer list it.
 #[track_caller]
 fn gone_for_all(fleet: &Fleet, name: &str) {
     fleet.all_see(name, &["left", ""], SOON);
 }
 
-/// The node is up, belongs to nothing, and says that it was removed and by whom.
+/// Waits until the node reports its removal, then checks that it names `by` and refuses writes.
 #[track_caller]
 fn is_told(agent: &Agent, by: &str) {
     let status = until(
@@ -228,8 +227,8 @@ fn is_told(agent: &Agent, by: &str) {
     assert_eq!(failure.code(), "refused", "{failure}");
 }
 
-/// A full disk kept the backup from being made; the next Data Center then took the old one's place
-/// on disk, and an agent that was started in between did not come up.
+/// If the backup fails on leaving (e.g. on a full disk), the next cluster must not overwrite the
+/// old data, and the agent must still be able to start in between.
 #[test]
 fn what_could_not_be_put_aside_is_put_aside_before_anything_takes_its_place() {
     let mut node = Agent::start("pve-1");
@@ -250,8 +249,7 @@ fn what_could_not_be_put_aside_is_put_aside_before_anything_takes_its_place() {
     assert_eq!(node.documents(), json!([]));
 }
 
-/// The Join Information in the unit was still valid, so the next start of the host once undid the
-/// leaving.
+/// The Join Information in the systemd unit is still valid, but a restart must not undo the leave.
 #[test]
 fn a_node_that_left_does_not_join_by_itself_when_it_starts_again() {
     let founder = Agent::start("pve-1");

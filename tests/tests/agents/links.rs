@@ -1,11 +1,10 @@
-//! Where nodes are found: by links that are given, that are set at run time, and that follow the
-//! host's addresses as they come and go.
+//! Node addresses (links): configured, set at run time, or tracking the host's interfaces.
 
 use peerage_tests::Agent;
 use peerage_tests::patience::{LATER, SOON, eventually, until};
 use serde_json::{Value, json};
 
-/// The exit code of a command that makes no sense.
+/// Exit code of a usage error.
 const USAGE: i32 = 2;
 
 #[test]
@@ -67,7 +66,7 @@ fn links_set_at_run_time_reach_the_others_and_outlast_a_restart() {
     );
 }
 
-/// Nobody has to reach the node for that: it goes back by its own clock, and after a restart at once.
+/// The revert needs no connectivity: it happens on a local timer, or immediately after a restart.
 #[test]
 fn links_that_are_tried_give_way_unless_they_are_confirmed() {
     let mut one = Agent::start("pve-1");
@@ -138,10 +137,10 @@ fn a_node_that_comes_back_elsewhere_is_found_by_those_that_do_not_know_where() {
     until("it goes on as before", SOON, || two.fields("a/b"), |fields| *fields == json!({"x": 1}));
 }
 
-/// The agent once asked whether another agent was running.
+/// The error must not wrongly suggest that another agent is running.
 #[test]
 fn an_address_that_the_host_does_not_have_yet_is_named_when_the_agent_cannot_listen() {
-    // The addresses are of networks for documentation, the IPv4 one in both spellings.
+    // Addresses from the documentation ranges. The IPv4 address is also given in IPv4-mapped form.
     for host in ["192.0.2.77", "[::ffff:192.0.2.77]", "[2001:db8::77]"] {
         let ended = Agent::named("pve-1").on_host(host).run_to_end();
         assert_eq!(ended.code, 1, "{ended:?}");
@@ -228,8 +227,8 @@ mod system {
         run("ip addr add fd77::1/64 dev eth7 nodad");
         finds(&two, "pve-1", &[first, format!("[fd77::1]:{port}")]);
 
-        // The host is renumbered: the address that both nodes use goes away, they meet at another one,
-        // and the member's record names it.
+        // Renumber the host: the address in use disappears, the nodes reconnect over another one,
+        // and the roster record is updated.
         run("ip addr add 10.78.0.1/24 dev eth7");
         run("ip addr del 10.77.0.1/24 dev eth7");
         finds(&two, "pve-1", &[format!("10.78.0.1:{port}"), format!("[fd77::1]:{port}")]);
@@ -241,20 +240,20 @@ mod system {
             |f| *f == json!({"x": 1}),
         );
 
-        // A node without a usable address keeps the last ones in its record: nobody could hear of
-        // others.
+        // A node without a usable address keeps its last addresses in its record, since it could
+        // not publish a change anyway.
         run("ip addr flush dev eth7");
         run("ip addr add 10.79.0.1/24 dev eth7");
         says(&one, &[format!("10.79.0.1:{port}")]);
         let told = one.log().matches("addresses changed").count();
         assert_eq!(told, 3, "one word for each time that it settled:\n{}", one.log());
 
-        // A node that starts before its host has a network keeps them, too.
+        // They are also kept if the node starts before the network is up.
         one.stop();
         run("ip addr flush dev eth7");
         one.restart();
         assert_eq!(one.status()["addresses"], json!([format!("127.0.0.1:{port}")]));
-        // The agent did the writes of its start before this one.
+        // This write is ordered after the agent's startup writes.
         one.set("a/b", json!({"x": 1}));
         says(&one, &[format!("10.79.0.1:{port}")]);
         run("ip addr add 10.80.0.1/24 dev eth7");
@@ -281,8 +280,8 @@ mod system {
         finds(&two, "pve-1", &[format!("[fd77::1]:{}", one.port().unwrap())]);
     }
 
-    /// This was seen on hosts with bridges for guests: the token named the first four of the bridges
-    /// and silently left out the address of the network.
+    /// On hosts with many guest bridges, the token must not list only four bridges and silently
+    /// omit the real network address.
     #[test]
     fn join_information_names_the_default_routes_address_and_tells_what_it_left_out() {
         if !alone_in_a_network(&["ip addr add 192.0.2.7/24 dev eth7"]) {
@@ -305,7 +304,7 @@ mod system {
         made.says(&["left out", "10.10.4.1", "10.10.5.1", "peerage links set"]);
         let warnings = one.client().post("invites", &json!({})).unwrap()["warnings"].clone();
         assert!(warnings[0].as_str().unwrap().contains("10.10.5.1"), "{warnings}");
-        // Links that the operator sets stay in the order in which they were given.
+        // Links set by the operator keep their order.
         one.cli(&["links", "set", "10.10.5.1", "192.0.2.7"]).exits(0);
         let made = one.client().post("invites", &json!({})).unwrap();
         let given = [format!("10.10.5.1:{port}"), format!("192.0.2.7:{port}")];
@@ -314,8 +313,8 @@ mod system {
         assert_eq!(made["warnings"], json!([]));
     }
 
-    /// With twenty bridges the address of the network came last and was told to nobody, and the refusal
-    /// blamed a firewall.
+    /// If twenty bridges ranked first, the real network address would never be advertised, and the
+    /// failed join would blame a firewall.
     #[test]
     fn bridges_of_guests_stand_behind_the_network_however_many_and_early_they_are() {
         if !alone_in_a_network(&[]) {
@@ -325,8 +324,7 @@ mod system {
         run("ip link add eth9 type veth peer name eth10");
         run("ip link set eth9 up");
         run("ip addr add 192.0.2.9/24 dev eth9");
-        // A bridge with a guest's cable still counts as a bridge of guests, and so does a bridge
-        // without a cable.
+        // A bridge counts as a guest bridge if it has only a guest's interface attached, or none.
         run("ip link set eth10 master lan20");
         let one = founder_on("0.0.0.0");
 
@@ -336,7 +334,7 @@ mod system {
         assert_eq!(seeds[0]["addresses"][0], format!("192.0.2.9:{port}"));
     }
 
-    /// The token once named 127.0.0.1 without a warning.
+    /// A token that lists only 127.0.0.1 must come with a warning.
     #[test]
     fn a_founder_that_nobody_can_reach_says_so_with_its_token() {
         if !alone_in_a_network(&[]) {
@@ -350,8 +348,8 @@ mod system {
         assert!(warning.contains("this host alone") && warning.contains("--listen"), "{warning}");
     }
 
-    /// An agent on all addresses has one socket for both families, on which the kernel shows an IPv4
-    /// address as an IPv6 one: a joiner was once refused by "the node at [::ffff:127.0.0.1]".
+    /// On a dual-stack socket the kernel reports IPv4 peers as IPv4-mapped addresses. Errors must
+    /// not show `[::ffff:127.0.0.1]`.
     #[test]
     fn a_seed_that_refuses_is_told_by_its_ipv4_address() {
         if std::net::UdpSocket::bind("[::1]:0").is_err() {
@@ -368,8 +366,9 @@ mod system {
         assert!(!two.log().contains("::ffff") && !one.log().contains("::ffff"), "{}", two.log());
     }
 
-    /// Puts this thread, and the agents that it starts, into a network of its own with one interface,
-    /// `eth7`, which goes with them. Answers `false` where that cannot be, and says so.
+    /// Moves this thread, and the agents that it starts, into a new network namespace with the
+    /// interface `eth7`, then runs `steps`. If that is not possible, reports the test as skipped
+    /// and returns `false`.
     #[allow(unsafe_code)]
     fn alone_in_a_network(steps: &[&str]) -> bool {
         if !rustix::process::geteuid().is_root() {
@@ -377,8 +376,8 @@ mod system {
             return false;
         }
         require_programs(&["ip"]);
-        // SAFETY: a network is no memory or file that the rest of the process relies on, and only this
-        // thread changes over.
+        // SAFETY: a network namespace holds no memory or file that the rest of the process relies
+        // on, and only this thread switches.
         let apart = unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNET) };
         if let Err(error) = apart {
             skipped(&format!("the kernel gives no network of its own: {error}"));
@@ -394,7 +393,7 @@ mod system {
         true
     }
 
-    /// A bridge of this host as hypervisors have them, with an address.
+    /// Creates a bridge with an address, as found on hypervisors.
     fn bridge(number: u8) {
         run(&format!("ip link add lan{number} type bridge"));
         run(&format!("ip link set lan{number} up"));
@@ -408,7 +407,7 @@ mod system {
         one
     }
 
-    /// Two nodes of one Data Center on this host.
+    /// Starts a two-node cluster that listens on `host`.
     fn pair_on(host: &str) -> (Agent, Agent) {
         let [mut one, mut two] = ["pve-1", "pve-2"].map(|name| Agent::named(name).on_host(host));
         one.restart();
@@ -424,7 +423,7 @@ mod system {
         Ran::run(Command::new(words[0]).args(&words[1..]), "").exits(0);
     }
 
-    /// Waits until an agent's own record of the roster says these addresses.
+    /// Waits until the agent's own roster record lists `addresses`.
     #[track_caller]
     fn says(agent: &Agent, addresses: &[String]) {
         let own = || agent.members().into_iter().find(|member| member["self"] == true);

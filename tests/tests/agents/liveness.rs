@@ -1,4 +1,4 @@
-//! Who is alive: what every member sees of every other one, and how soon.
+//! Failure detection: the state that each member sees for the others, and the detection latency.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -12,17 +12,16 @@ use peerage_tests::patience::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::Value;
 
-/// How soon a goodbye is seen by all, from the signal on.
+/// Maximum time from the stop signal until all nodes have seen the leave message.
 const AT_ONCE: Duration = Duration::from_millis(200);
 
-/// How many tries a measured time gets before it counts as too slow: a busy machine only adds to
-/// it.
+/// Number of attempts to meet a time limit. The best counts, since load only adds latency.
 const TRIES: usize = 5;
 
-/// The longest freeze that counts as one second.
+/// Maximum duration of a freeze that still counts as one second.
 const FREEZE_MAX: Duration = Duration::from_millis(1_050);
 
-/// How soon a kill is seen by all of five nodes, on a machine that does other things too.
+/// Maximum time until all five nodes detect a kill, on a loaded machine.
 const DOWN_WITHIN: Duration = Duration::from_secs(5);
 
 #[test]
@@ -39,7 +38,7 @@ fn members_are_listed_alike_on_every_node() {
     }
 }
 
-/// A member once had no version until its vitals came, seconds later.
+/// The version must not depend on the node metadata, which arrives seconds later.
 #[test]
 fn a_member_has_its_version_from_its_hello_on() {
     let mut fleet = Fleet::found(2);
@@ -97,7 +96,8 @@ fn a_death_is_told_once_on_every_node_with_what_shows_it() {
         let said = told_of(agent, "pve-1").split_off(*before);
         let downs: Vec<_> = said.iter().filter(|said| said.starts_with("pve-1 down: ")).collect();
         assert_eq!(downs.len(), 1, "{said:?}");
-        // One member finds the death. The others are told, or find it themselves at the same time.
+        // One member detects the failure. The others learn of it by gossip or detect it
+        // concurrently.
         let found_by = downs[0].strip_prefix("pve-1 down: found by pve-");
         let saw_it = downs[0].contains("no answer to ");
         assert!(saw_it || found_by.is_some(), "{downs:?}");
@@ -196,7 +196,7 @@ fn watching_the_members_shows_one_go_down() {
     watch.wait().unwrap();
 }
 
-/// What an agent told of a node so far; of all nodes if `name` is empty.
+/// Returns the messages of the agent's events about node `name`, or about all nodes if it is empty.
 fn told_of(agent: &Agent, name: &str) -> Vec<String> {
     let printed = agent.cli(&["--json", "events"]).exits(0).stdout;
     let events = printed.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());

@@ -1,7 +1,7 @@
 //! Tests with real agent processes.
 //!
-//! A test that needs root, a tool or a long wait stands in a module named `system`, which is
-//! compiled only with the feature of that name. All other tests use loopback and need only Rust.
+//! Tests that need root, an external tool or a long wait are in modules named `system`, which are
+//! compiled only with the `system` feature. All other tests use loopback and need only Rust.
 
 mod acceptance;
 mod apart;

@@ -1,5 +1,5 @@
-//! The settings as files for programs: on every node, whatever was missed, and only for those who may read
-//! them.
+//! The settings mirror: files that other programs read. Covers catching up after downtime and file
+//! permissions.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -9,7 +9,7 @@ use peerage_tests::Agent;
 use peerage_tests::patience::{LATER, SOON, until};
 use serde_json::{Value, json};
 
-/// An agent that mirrors the settings into its folder `settings`.
+/// Starts an agent that mirrors the settings into its `settings` directory.
 fn mirroring(name: &str, more: &str) -> Agent {
     let agent = Agent::named(name);
     let folder = agent.file("settings");
@@ -22,7 +22,7 @@ fn file(agent: &Agent, name: &str) -> PathBuf {
     agent.file("settings").join(name)
 }
 
-/// What a file says; null where there is none.
+/// Parses a JSON file. Returns null if it cannot be read.
 fn read(file: &Path) -> Value {
     fs::read(file).map_or(Value::Null, |text| serde_json::from_slice(&text).expect("it is JSON"))
 }
@@ -143,13 +143,13 @@ fn files_of_others_stay_and_a_folder_that_somebody_took_away_comes_back() {
 
     agent.cli(&["settings", "unset", "app/a"]).exits(0);
     until("its file is gone", SOON, || file(&agent, "app/a.json").exists(), |is_there| !is_there);
-    // Another name of a node makes the mirror look at all files.
+    // Renaming a node makes the mirror rescan all files.
     agent.cli(&["rename", "pve-1", "pve-7"]).exits(0);
     agent.set("app/c", json!({"n": 1}));
     says(&agent, "app/c.json", &json!({"n": 1}));
     assert!(other.exists());
 
-    // In one step: the mirror may still be writing the other form of the last document.
+    // Move it atomically: the mirror may still be writing the last document's second format.
     fs::rename(agent.file("settings"), agent.file("away")).expect("it can be moved");
     until("all is there again", LATER, || read(&file(&agent, "app/b.json")), |now| now["n"] == 1);
 }

@@ -1,4 +1,4 @@
-//! Names: changed while the fleet runs, and settled where two nodes were given the same.
+//! Node names: renaming in a running cluster, and resolving name conflicts.
 
 use std::thread;
 
@@ -6,7 +6,7 @@ use peerage_tests::patience::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// How often two nodes are given one name at the same time.
+/// Number of rounds in which two nodes concurrently get the same name.
 const CLASHES: usize = 8;
 
 #[test]
@@ -14,7 +14,7 @@ fn a_new_name_is_told_by_events_and_outlives_a_restart() {
     let mut fleet = Fleet::found(3);
     let mut events = fleet[2].events("events?follow=true");
 
-    // One node renames another, and the third hears of it.
+    // One node renames another, and the third observes it.
     fleet[0].cli(&["rename", "pve-2", "db-1"]).exits(0);
 
     let told =
@@ -55,7 +55,7 @@ fn two_nodes_renamed_to_one_name_on_two_nodes_at_once_end_the_same_everywhere() 
         let given = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
         assert!(given > 0, "{outcomes:?}");
         fleet.converged();
-        // A name that is on a disk may be shown a moment later.
+        // A persisted name may become visible slightly later.
         let agreed = || fleet.iter().map(names).collect::<Vec<_>>();
         let shown =
             until("all show the same", SOON, agreed, |all| all.iter().all(|n| *n == all[0]));
@@ -131,7 +131,7 @@ fn names_that_differ_in_case_only_are_one_name() {
     fleet.all_see_all();
 
     fleet[0].cli(&["rename", "pve-3", "PVE-1"]).exits(4).says(&["taken"]);
-    // A node may take its own name in another case.
+    // A node may change the case of its own name.
     fleet[0].cli(&["rename", "PVE-3", "pve-3"]).exits(0).says(&["pve-3"]);
     for agent in fleet.iter() {
         let renamed = ["pve-1", "pve-2", "pve-3"];
@@ -158,7 +158,7 @@ fn what_every_host_is_called_and_what_reads_as_an_address_names_no_node() {
     ran.says(&["--name", "every host calls itself so"]);
 }
 
-/// The names of the members, in order.
+/// Returns the sorted member names.
 fn names(agent: &Agent) -> Vec<String> {
     let members = agent.members();
     let mut names: Vec<_> =
@@ -177,7 +177,7 @@ mod system {
 
     use super::*;
 
-    /// The agent once did not start there, so a host that gets its name a moment later had no agent.
+    /// The agent must start anyway, because the host may get its name shortly after boot.
     #[test]
     fn an_agent_on_a_host_without_a_name_of_its_own_runs_and_says_what_to_do() {
         let home = tempfile::tempdir().unwrap();

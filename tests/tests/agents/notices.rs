@@ -1,18 +1,18 @@
-//! States that need a person: shown on every node, told when they begin and when they end, and in the
-//! log once.
+//! Notices, the conditions that need an operator: shown on every node, with events when they begin
+//! and end, and logged once.
 
 use peerage_tests::patience::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::{Value, json};
 
-/// How many writes the full disk refuses. Each of them once had its own lines in the log.
+/// Number of writes that fail on the full disk. They must not be logged individually.
 const REFUSED_WRITES: usize = 40;
 
-/// How large a file of the agent may grow: larger than its log, and smaller than its journal.
+/// File size limit for the agent, in bytes: larger than its log and smaller than its journal.
 const FILE_BYTES: u64 = 150_000;
 
-/// A full disk once showed nowhere but in the log, with two long lines for each write.
+/// A full disk must raise a notice instead of logging every failed write.
 #[test]
 fn a_disk_that_takes_nothing_shows_on_all_nodes_and_once_in_the_log() {
     let fleet = Fleet::found(2);
@@ -45,7 +45,7 @@ fn a_disk_that_takes_nothing_shows_on_all_nodes_and_once_in_the_log() {
     assert!(lag[0]["message"].to_string().contains("journal"), "{lag}");
 
     limit(&fleet[0], Resource::Fsize, None);
-    // Nobody writes: the agent finds out by itself.
+    // The agent detects the recovery without a further write.
     until("it is over", LATER, || self::notice(&fleet[0], "disk"), Value::is_null);
     assert_eq!(health().status, 200);
     until("the other one sees it", LATER, seen, |row| row["notices"] == json!([]));
@@ -58,8 +58,8 @@ fn a_disk_that_takes_nothing_shows_on_all_nodes_and_once_in_the_log() {
     fleet[0].set("a/b", json!({ "x": 1 }));
 }
 
-/// The seed had once admitted the joiner by the time that the joiner's disk was full, so the others
-/// had a member that nobody could ever reach.
+/// If the seed admitted a joiner whose disk is full, the cluster would have a member that is never
+/// reachable.
 #[test]
 fn who_cannot_keep_what_it_would_get_is_let_in_by_nobody() {
     let mut fleet = Fleet::found(1);
@@ -81,7 +81,7 @@ fn who_cannot_keep_what_it_would_get_is_let_in_by_nobody() {
     fleet.converged();
 }
 
-/// Sets the agent's limit of a resource of the host; `None` takes the limit away.
+/// Sets a soft resource limit of the agent process. `None` means unlimited.
 fn limit(agent: &Agent, of: Resource, current: Option<u64>) {
     let pid = Pid::from_raw(agent.pid().cast_signed()).unwrap();
     let limit = Rlimit { current, maximum: getrlimit(of).maximum };
@@ -130,7 +130,7 @@ mod system {
         fleet.converged();
     }
 
-    /// The log once had ten lines a second, and nothing else told of the lack.
+    /// Descriptor exhaustion must raise a notice instead of flooding the log.
     #[test]
     fn used_up_descriptors_are_told_until_there_are_some_again() {
         let agent = Agent::start("pve-1");
@@ -139,7 +139,7 @@ mod system {
 
         let notice = until("it shows", LATER, || notice(&agent, "descriptors"), Value::is_object);
         assert!(notice["message"].as_str().unwrap().contains("file descriptors"), "{notice}");
-        // One connection too many is refused, and the log does not fill with it.
+        // Excess connections are refused without flooding the log.
         let waiting: Vec<_> = (0..4)
             .filter_map(|_| std::os::unix::net::UnixStream::connect(agent.socket()).ok())
             .collect();

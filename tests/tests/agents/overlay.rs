@@ -1,4 +1,4 @@
-//! Agents that keep connections with only some of each other, as they do among many members.
+//! The sparse overlay of large clusters, in which each agent connects to only some members.
 
 use peerage_tests::patience::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};

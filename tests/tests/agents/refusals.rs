@@ -1,14 +1,14 @@
-//! Every reason for which a node is not admitted: its cause is told, and nothing has changed.
+//! Every reason to refuse a join. Each refusal reports its cause and changes no state.
 
 use peerage_tests::patience::{SOON, eventually, until};
 use peerage_tests::ports::Reserved;
 use peerage_tests::{Agent, Fleet, Ran};
 use serde_json::{Value, json};
 
-/// The exit code of a command that failed for a reason outside the agent.
+/// Exit code of a command that failed for a reason outside the agent.
 const FAILED: i32 = 1;
 
-/// The exit code of a command that a rule forbids.
+/// Exit code of a refused command.
 const REFUSED: i32 = 4;
 
 #[test]
@@ -144,7 +144,7 @@ fn a_member_does_not_join_again() {
     let before = seen(&fleet);
 
     join(&fleet[1], &other.invite(json!({}))).exits(REFUSED).says(&["already", "north"]);
-    // Join Information of the node's own Data Center is no news, and admits nobody.
+    // Join Information of the node's own cluster only reconnects, and admits no node.
     join(&fleet[1], &fleet[0].invite(json!({}))).exits(0).says(&["already", "met pve-1"]);
 
     assert_eq!(members(&fleet[1]), before[1]["members"]);
@@ -175,7 +175,7 @@ fn a_node_that_cannot_be_dialled_back_is_refused_with_the_address_to_open() {
     let mut fleet = Fleet::start(1);
     fleet[0].create("north");
     let token = fleet[0].invite(json!({"uses": "any"}));
-    // Nothing listens at this address, which to the seed looks like a firewall on the joiner.
+    // Nothing listens at this address, so to the seed the joiner appears to be firewalled.
     let closed = Reserved::any();
     let address = format!("127.0.0.1:{}", closed.port());
     let mut joiner = Agent::named("pve-2").args(&["--advertise", &address]);
@@ -207,7 +207,7 @@ fn an_unattended_join_that_is_refused_leaves_the_agent_up_and_says_why() {
     assert_eq!(founder.members().len(), 1);
 }
 
-/// A founder of "north" and a standalone node.
+/// Starts a one-node cluster "north" and a standalone node.
 fn pair() -> Fleet {
     let fleet = Fleet::start(2);
     fleet[0].create("north");
@@ -218,7 +218,7 @@ fn join(joiner: &Agent, token: &str) -> Ran {
     joiner.cli(&["join", token, "--yes"])
 }
 
-/// The second node is refused for a reason that these words tell, and no node has changed.
+/// Asserts that the second node's join is refused with `words` and that no node's state changes.
 #[track_caller]
 fn refused(fleet: &Fleet, token: &str, words: &[&str]) {
     let before = seen(fleet);
@@ -226,7 +226,7 @@ fn refused(fleet: &Fleet, token: &str, words: &[&str]) {
     assert_eq!(seen(fleet), before);
 }
 
-/// What a refusal must not change.
+/// Returns the state that a refusal must not change.
 fn seen(fleet: &Fleet) -> Vec<Value> {
     let of = |agent: &Agent| {
         let status = agent.status();
@@ -241,7 +241,7 @@ fn seen(fleet: &Fleet) -> Vec<Value> {
     fleet.iter().map(of).collect()
 }
 
-/// The members' names and ids.
+/// Returns the members' names and IDs.
 fn members(agent: &Agent) -> Value {
     let members = agent.client().get("members").unwrap_or_else(|_| json!([]));
     members.as_array().unwrap().iter().map(|m| json!([m["name"], m["id"]])).collect()

@@ -1,4 +1,4 @@
-//! Power cuts, restarts and old disks: what was acknowledged is there, and stays there.
+//! Durability of acknowledged writes across power cuts, restarts and disk rollbacks.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -8,7 +8,7 @@ use peerage_tests::patience::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// How often a node is killed in the middle of its writes.
+/// Number of times that a node is killed while writing.
 const KILLS: u64 = 20;
 
 #[test]
@@ -68,7 +68,7 @@ fn every_acknowledged_write_survives_twenty_kills_in_the_middle_of_writing() {
     let mut acknowledged: Vec<(String, u64)> = Vec::new();
     for round in 0..KILLS {
         let path = format!("round/{round}");
-        // How many writes were acknowledged: one more than the number of the last one.
+        // Number of acknowledged writes, which is the last index plus one.
         let (count, killed) = (AtomicU64::new(0), AtomicBool::new(false));
         thread::scope(|scope| {
             let (client, path, count, killed) = (fleet[1].client(), &path, &count, &killed);
@@ -85,14 +85,14 @@ fn every_acknowledged_write_survives_twenty_kills_in_the_middle_of_writing() {
             });
             let acknowledged = || count.load(Ordering::Acquire);
             until("writes are acknowledged", LATER, acknowledged, |count| *count > round % 5);
-            // Each round cuts at another point of the commit's cycle.
+            // Each round kills the node at a different point in the commit cycle.
             thread::sleep(Duration::from_micros(round * 370));
             killed.store(true, Ordering::Release);
             fleet[1].kill();
         });
         acknowledged.push((path, count.into_inner() - 1));
         fleet[1].restart();
-        // What was acknowledged is there at once, and what was not may be there or not.
+        // Acknowledged writes are present immediately. An unacknowledged write may or may not be.
         let (path, last) = acknowledged.last().expect("one was pushed");
         let found = fleet[1].fields(path)["i"].as_u64();
         assert!(found == Some(*last) || found == Some(last + 1), "{path}: {found:?}, not {last}");
@@ -165,7 +165,7 @@ fn what_was_removed_leaves_nothing_once_all_members_agree() {
     fleet.converged();
 }
 
-/// The disk holds a document that the others have removed, and no longer know of.
+/// The disk holds a document that the others have deleted and whose tombstone they have collected.
 #[test]
 fn a_disk_from_before_what_all_forgot_brings_nothing_back() {
     let mut fleet = Fleet::found(3);
@@ -180,7 +180,7 @@ fn a_disk_from_before_what_all_forgot_brings_nothing_back() {
     fleet.all_read("gone", &Value::Null);
 }
 
-/// Starts the second node on its old disk, and checks that it gets these documents back and can write.
+/// Starts the second node on its old disk, and asserts that it recovers `documents` and can write.
 fn comes_back_whole(fleet: &mut Fleet, documents: Vec<String>) {
     fleet[1].restart();
     fleet[1].set("new/a", json!({"x": 1}));
@@ -193,7 +193,7 @@ fn comes_back_whole(fleet: &mut Fleet, documents: Vec<String>) {
     fleet.converged();
 }
 
-/// Has all members forget what was removed.
+/// Runs a GC round and waits until all members have dropped their tombstones.
 fn forget_all(fleet: &Fleet) {
     fleet[0].cli(&["settings", "compact"]).exits(0);
     for agent in fleet.iter() {
@@ -215,13 +215,13 @@ fn a_second_agent_on_the_same_data_is_refused() {
     assert_eq!(fleet[0].status()["node"]["name"], "pve-1");
 }
 
-/// Saves the second node's disk, writes five documents on it that all see, and puts the old disk
-/// back. The node does not run afterwards.
+/// Snapshots the second node's disk, writes and replicates five documents, then restores the
+/// snapshot. Leaves the node stopped and returns the paths written.
 fn rolled_back(fleet: &mut Fleet) -> Vec<String> {
     rolled_back_after(fleet, |_| ())
 }
 
-/// As [`rolled_back`], with more that happens after the disk was saved.
+/// Like [`rolled_back`], but also runs a callback before the snapshot is restored.
 fn rolled_back_after(fleet: &mut Fleet, happens: impl FnOnce(&mut Fleet)) -> Vec<String> {
     fleet[1].set("before/a", json!({"kept": "before/a"}));
     fleet.converged();

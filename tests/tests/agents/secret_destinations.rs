@@ -11,7 +11,7 @@ use peerage_tests::servers::{Protocol, Server};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// What every secret of the administrator contains.
+/// Substring of every secret that the administrator stores.
 const SECRET: &str = "hunter2";
 
 const INFLUX: &str = "metrics/influx";
@@ -23,10 +23,10 @@ const PBS: &str = "storage/pbs";
 struct Cluster {
     fleet: Fleet,
     _helpers: Vec<Hands>,
-    /// The folder to which both nodes write the files of templates.
+    /// Directory to which both nodes write rendered templates.
     folder: tempfile::TempDir,
     trusted: Server,
-    /// The server of the editor.
+    /// Server controlled by the editor.
     rogue: Server,
     token: String,
 }
@@ -59,7 +59,7 @@ impl Cluster {
         cluster
     }
 
-    /// Writes the documents of the administrator on a node.
+    /// Writes the administrator's documents on `node`.
     fn configure(&self, node: usize) {
         let influx = json!({
             "type": "influxdb", "server": "127.0.0.1", "port": self.trusted.port,
@@ -87,7 +87,8 @@ impl Cluster {
         until("the file has the secret", LATER, read, |text| text.contains(SECRET));
     }
 
-    /// Sends a request as the editor, and returns the status. No answer may contain a secret.
+    /// Sends a request as the editor and returns the status. Asserts that the response contains no
+    /// secret.
     fn edit(&self, node: usize, line: &str, body: &Value) -> u16 {
         let line = line.replacen(' ', " /api/v1/", 1);
         let body = if body.is_null() { String::new() } else { body.to_string() };
@@ -100,7 +101,7 @@ impl Cluster {
         self.edit(node, &format!("PATCH settings/{path}"), &body)
     }
 
-    /// Sends the metrics now, and returns whether a server took them.
+    /// Sends the metrics now, and returns whether a server accepted them.
     fn send_metrics(&self, node: usize) -> bool {
         self.edit(node, &format!("POST test/{INFLUX}"), &json!({})) == 200
     }
@@ -309,7 +310,7 @@ mod system {
     /// Returns a random request of the editor on a node.
     fn random_request(cluster: &Cluster, node: usize, rng: &mut StdRng) -> (String, Value) {
         let path = *[INFLUX, TEMPLATE, PBS].choose(rng).expect("there are some");
-        // The first field brings the secret in. The others lead to the editor.
+        // The first field supplies the secret. The others redirect it to the editor.
         let fields = match path {
             INFLUX => [
                 ("token", json!("hers")),
@@ -353,7 +354,7 @@ mod system {
                 let take = *["mine", "theirs"].choose(rng).expect("there are some");
                 (format!("POST settle/{path}"), json!({"field": field, "take": take}))
             }
-            // History shows the sealed values, so she can replay them.
+            // The history exposes the encrypted values, so the editor can replay them.
             14 => (
                 "POST apply".to_owned(),
                 json!({"documents": [{"path": path, "fields": earlier["set"]}]}),

@@ -1,4 +1,4 @@
-//! Settings: written on any node, read on every one.
+//! Settings replication: writes on any node are readable on every node.
 
 use std::fs;
 use std::process::Command;
@@ -8,16 +8,16 @@ use peerage_tests::patience::{LATER, SOON, eventually, until};
 use peerage_tests::{Agent, Fleet, Ran, binary};
 use serde_json::{Value, json};
 
-/// The exit code of a command that was done here, but did not reach all nodes that it waited for.
+/// Exit code of a write that succeeded locally but did not reach all awaited nodes.
 const NOT_REACHED: i32 = 6;
 
-/// The exit code of a command that found nothing.
+/// Exit code for "not found".
 const NOT_FOUND: i32 = 3;
 
-/// Documents of a kilobyte that do not fit into one frame, nor into ten.
+/// Number of 1 kB documents, enough to need more than ten frames.
 const MANY: usize = 800;
 
-/// More than a document may take.
+/// A size above the document limit, in bytes.
 const TOO_LARGE: usize = 1 << 20;
 
 #[test]
@@ -41,12 +41,12 @@ fn a_value_is_json_where_it_reads_as_json_and_else_a_string() {
         node.fields("a/b"),
         json!({"n": 7, "flag": true, "list": [1, 2], "text": "plain", "quoted": "7", "with": "a=b"})
     );
-    // A field prints its bare value, so that a script can take it as it is.
+    // A single field is printed as a bare value, for use in scripts.
     assert_eq!(node.cli(&["settings", "get", "a/b", "text"]).exits(0).stdout, "plain\n");
     assert_eq!(node.cli(&["settings", "get", "a/b", "n"]).exits(0).stdout, "7\n");
 }
 
-/// An editor changes a copy. Somebody else writes while it is open.
+/// The editor works on a copy while another client writes to the document.
 #[test]
 fn a_document_is_changed_in_an_editor_and_what_others_write_meanwhile_stays() {
     let node = founder();
@@ -67,7 +67,7 @@ fn a_document_is_changed_in_an_editor_and_what_others_write_meanwhile_stays() {
     assert_eq!(fields, json!({"type": "dir", "path": "/x", "comment": "new", "disable": true}));
 
     edit("true").exits(0).says(&["nothing was changed"]);
-    // Nobody can be asked here, so what was written is kept in a file.
+    // There is no terminal to prompt on, so the edited text is saved to a file.
     let refused = edit("sed -i s/true/17/").exits(2);
     refused.says(&["disable is 17, but must be true or false", "what you wrote is in"]);
     let kept =
@@ -90,7 +90,7 @@ fn a_shell_is_offered_paths_fields_and_nodes() {
         let mut command = node.cli_command(&[]);
         command.env("PEERAGE_SOCKET", node.socket()).env("COMPLETE", shell);
         command.env("_CLAP_COMPLETE_INDEX", (words.len() - 1).to_string()).env("_CLAP_IFS", "\n");
-        // The shell gives the words alone.
+        // The shell passes only the words to complete.
         let mut asking = Command::new(command.get_program());
         asking.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
         Ran::run(asking.arg("--").args(words), "").exits(0).stdout
@@ -132,7 +132,7 @@ fn a_list_is_in_order_and_can_be_cut_to_a_prefix() {
     };
     assert_eq!(paths(&[]), ["networks/lan", "storages/nas1", "storages/nas2"]);
     assert_eq!(paths(&["storages/"]), ["storages/nas1", "storages/nas2"]);
-    // A prefix counts letter by letter, as the help says.
+    // A prefix matches characters rather than path segments, as the help says.
     assert_eq!(paths(&["s"]), ["storages/nas1", "storages/nas2"]);
     assert_eq!(paths(&["storages/nas1"]), ["storages/nas1"]);
     assert_eq!(paths(&["torage"]), Vec::<Value>::new());
@@ -159,7 +159,7 @@ fn a_name_is_the_same_however_it_was_typed_and_may_be_of_any_script() {
     let listed = fleet[0].cli(&["--json", "settings", "list", "cafe\u{301}"]).exits(0).json();
     assert_eq!(listed.as_array().unwrap().len(), 1);
 
-    // HTTP does as the command does: two spellings of one field's name are not two fields.
+    // Like the CLI, the HTTP API treats two Unicode spellings of a field name as one field.
     let twice = fleet[0].try_set("a/b", json!({"cl\u{e9}": 1, "cle\u{301}": 2})).unwrap_err();
     assert!(format!("{twice:?}").contains("twice"), "{twice:?}");
     for path in ["ห้องเซิร์ฟเวอร์/ตู้1", "सर्वर/दिल्ली"]
@@ -231,8 +231,8 @@ fn an_export_applied_elsewhere_makes_the_same_documents() {
     assert_eq!(there.status()["settings"]["digest"], before, "nothing was to be done");
 }
 
-/// Documents that were applied with one command once came to the other nodes one by one, and the
-/// watchers there acted on a part of them.
+/// Documents applied by one command must become visible atomically on other nodes, or watchers
+/// would act on a partial batch.
 #[test]
 fn what_is_applied_is_told_on_another_node_when_all_of_it_is_there() {
     let fleet = Fleet::found(2);
@@ -356,7 +356,7 @@ fn edits_to_one_field_leave_a_conflict_that_all_see_until_it_is_settled() {
         |there| there.set("a/b", json!({"x": "there", "y": 1})),
     );
     fleet.converged();
-    // The edits were made one after the other, so the clocks decide, and the same way everywhere.
+    // The edits are sequential in time, so the later timestamp wins on every node.
     fleet.all_read("a/b", &json!({"x": "there", "y": 1}));
     for agent in fleet.iter() {
         let listed = agent.cli(&["settings", "conflicts", "--json"]).exits(0).json();
@@ -414,7 +414,7 @@ fn what_one_side_removes_and_the_other_refers_to_is_shown_as_a_fault_everywhere(
     assert!(fleet[1].cli(&["settings", "get", "network/lan", "--json"]).json()["faults"].is_null());
 }
 
-/// The merged document had the type of one side and the fields of both, and went to programs so.
+/// A merge must not expose a document with one side's type and both sides' fields.
 #[test]
 fn of_two_documents_that_do_not_fit_together_the_later_is_in_force_everywhere() {
     let mut fleet = Fleet::found(3);
@@ -484,15 +484,15 @@ fn a_node_that_is_alone_reads_and_writes() {
     fleet.all_read("a/b", &json!({"x": 1, "y": 2}));
 }
 
-/// A standalone founder of a Data Center.
+/// Starts a one-node cluster.
 fn founder() -> Agent {
     let node = Agent::start("pve-1");
     node.create("north");
     node
 }
 
-/// Lets the first node make an edit while no other runs, and the second one while the first does
-/// not run; then all run again.
+/// Makes two concurrent edits: one on the first node while all others are stopped, then one on the
+/// second while the first is stopped. Finally restarts the first node.
 fn apart<T>(fleet: &mut Fleet, here: impl Fn(&Agent) -> T, there: impl Fn(&Agent) -> T) {
     for i in 1..fleet.len() {
         fleet[i].stop();
@@ -520,7 +520,7 @@ mod system {
 
     use super::*;
 
-    /// Each of three nodes writes one field again and again, while they cannot reach each other.
+    /// Three mutually partitioned nodes write the same field repeatedly.
     #[test]
     fn writers_that_hammer_one_field_across_a_partition_leave_one_value_and_few_conflicts() {
         let Some(mut lab) = Lab::built(Layout::of(3)) else { return };
@@ -550,7 +550,7 @@ mod system {
         let shown = fleet[0].cli(&["settings", "get", "app/counter", "n"]).stdout;
         assert!(last.iter().any(|value| value == shown.trim()), "{shown} is none of {last:?}");
         let conflicts = fleet[1].cli(&["settings", "conflicts", "--json"]).json();
-        // The last value of each other side, however many it wrote.
+        // Only the last value of each losing side is kept.
         assert_eq!(conflicts[0]["losers"].as_array().map(Vec::len), Some(2), "{conflicts:#}");
     }
 }

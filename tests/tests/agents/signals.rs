@@ -1,4 +1,4 @@
-//! What signals do to an agent: a goodbye or a line in the log, never a death without a word.
+//! Signal handling: the agent shuts down gracefully or logs the signal, and never dies silently.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use peerage_tests::patience::{SOON, until};
 use peerage_tests::{Agent, Fleet, process};
 use rustix::process::Signal;
 
-/// Signals that do not mean the agent's end. Left alone, each would end it.
+/// Signals that must not stop the agent, although their default action terminates a process.
 const STRAY: [(&str, Signal); 9] = [
     ("SIGHUP", Signal::HUP),
     ("SIGUSR1", Signal::USR1),
@@ -28,8 +28,8 @@ fn a_stray_signal_is_a_line_in_the_log_and_the_agent_goes_on() {
         until(&format!("{name} is told"), SOON, log, |log| log.contains(name));
         agent.status();
     }
-    // SIGPIPE comes from a reader that hung up, and SIGXFSZ with a write that fails. The agent goes
-    // on without a line.
+    // SIGPIPE follows a reader's disconnect and SIGXFSZ a failed write. The agent ignores both
+    // without logging.
     for known in [Signal::PIPE, Signal::XFSZ] {
         process::signal(agent.pid(), known);
         agent.status();

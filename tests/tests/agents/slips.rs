@@ -1,5 +1,5 @@
-//! Slips that must not cost a Data Center: the last copy that goes, and an image of a disk that was
-//! copied before it joined.
+//! Operator errors that must not destroy a cluster: removing the last copy of the data, and cloning
+//! a disk image before it joins.
 
 use std::thread;
 
@@ -7,10 +7,10 @@ use peerage_tests::patience::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// The exit code of a command that a rule forbids.
+/// Exit code of a refused command.
 const REFUSED: i32 = 4;
 
-/// The last member once left without a question, and all settings were gone.
+/// If the last member leaves, all settings are lost.
 #[test]
 fn the_last_member_goes_with_the_data_center_only_when_it_is_told_twice() {
     let agent = Agent::start("pve-1");
@@ -20,12 +20,12 @@ fn the_last_member_goes_with_the_data_center_only_when_it_is_told_twice() {
 
     let refused = agent.cli(&["leave"]).exits(REFUSED);
     refused.says(&["last member of north", "2 documents", "leave --force", "settings export"]);
-    // Nobody can be asked here, so the answer to the first question is not one to the second.
+    // `--yes` answers only the first prompt, and there is no terminal for the second.
     agent.cli(&["leave", "--yes"]).exits(REFUSED);
     let over_http = agent.client().post("leave", &json!({})).unwrap_err();
     assert_eq!(over_http.code(), "needs_force");
 
-    // The node is a member as before, and writes.
+    // The node is still a member and can write.
     assert_eq!(agent.status()["datacenter"]["name"], "north");
     agent.set("dns", json!({"domain": "example.com"}));
 
@@ -39,7 +39,7 @@ fn who_leaves_while_nobody_is_reached_is_told_what_only_it_has() {
     fleet[0].set("dns", json!({"x": 1}));
     fleet.all_read("dns", &json!({"x": 1}));
     fleet.converged();
-    // The second node starts again, since its hello tells what it holds.
+    // Restart the second node, so that its hello announces which changes it has.
     fleet.kill(&[1]);
     fleet[1].restart();
     fleet.all_see_all();
@@ -57,15 +57,14 @@ fn who_leaves_while_nobody_is_reached_is_told_what_only_it_has() {
     ]);
     assert!(!refused.stderr.contains("dns"), "pve-2 has that: {}", refused.stderr);
 
-    // As soon as the other member is back it is given what it lacks, and then there is nothing to
-    // lose.
+    // Once the other member is back it catches up, and leaving loses nothing.
     fleet[1].restart();
     fleet.all_see_all();
     fleet[0].cli(&["leave"]).exits(0);
     assert_eq!(fleet[1].fields("storages/nas1"), json!({"x": 1}));
 }
 
-/// The other member is alive, as far as anybody knows, and does not answer.
+/// The other member is still considered alive, but does not respond.
 #[test]
 fn who_leaves_while_the_others_hang_is_told_that_none_confirmed() {
     let fleet = Fleet::found(2);
@@ -79,7 +78,7 @@ fn who_leaves_while_the_others_hang_is_told_that_none_confirmed() {
     fleet.all_read("storages/nas1", &json!({"x": 1}));
 }
 
-/// Each node was once sure that the other held everything.
+/// Each node must not assume that the other will keep the data.
 #[test]
 fn two_that_leave_at_once_do_not_count_on_each_other() {
     for _ in 0..3 {
@@ -100,7 +99,8 @@ fn two_that_leave_at_once_do_not_count_on_each_other() {
     }
 }
 
-/// `join` once ended with 0 and the name of another host, and a second later the copy was refused.
+/// The join itself must fail, instead of succeeding under the original's name and being refused a
+/// second later.
 #[test]
 fn a_copy_of_an_image_is_refused_when_it_joins() {
     let mut fleet = Fleet::found(2);
@@ -113,7 +113,8 @@ fn a_copy_of_an_image_is_refused_when_it_joins() {
     fleet.all_see_all();
     let original = format!("at 127.0.0.1:{}", fleet[2].port().unwrap());
 
-    // The copy tries the member that let the original in, and one that only heard of the original.
+    // The clone tries the member that admitted the original, and one that only learned of it by
+    // gossip.
     for token in [token, fleet[1].invite(json!({}))] {
         let refused = copy.cli(&["join", &token, "--name", "pve-4", "--yes"]).exits(REFUSED);
         refused.says(&["node.key", "pve-3", &original, "copied", "reset --identity"]);
@@ -128,7 +129,7 @@ fn a_copy_of_an_image_is_refused_when_it_joins() {
     fleet.all_see_all();
 }
 
-/// The copy was once told that it could not be reached, since no node dials itself.
+/// A node never dials itself, so this must not be misreported as a failed dial-back.
 #[test]
 fn a_copy_of_the_seed_is_refused_when_it_joins() {
     let mut seed = Agent::start("pve-1");
@@ -168,8 +169,8 @@ fn of_two_copies_that_join_at_once_one_is_let_in() {
     until("the one that is in is seen", SOON, state, |state| state == "alive");
 }
 
-/// A host with a copy of the folder of `image`, which is no member yet. The copy runs, and `image`
-/// is stopped.
+/// Starts a clone of the data directory of `image`, which is not yet a member. Leaves `image`
+/// stopped.
 fn copy_of(image: &mut Agent) -> Agent {
     image.stop();
     let mut copy = Agent::named(image.name());

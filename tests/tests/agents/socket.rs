@@ -1,4 +1,4 @@
-//! The socket and the command line as scripts meet them.
+//! The Unix socket and the CLI, as used by scripts.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -67,7 +67,7 @@ fn what_the_command_prints_as_json_is_what_the_socket_answers() {
     for (args, path) in pairs {
         let printed = fleet[0].cli(&[args, &["--json"]].concat()).exits(0).json();
         let answered = fleet[0].client().get(path).unwrap();
-        // Ages and round trips differ from one moment to the next.
+        // Compare only the keys, since ages and round-trip times vary.
         assert_eq!(keys(&printed), keys(&answered), "{path}");
     }
 }
@@ -164,7 +164,7 @@ fn the_first_start_tells_where_its_settings_come_from() {
     wrong.says(&["lisen"]);
 }
 
-/// Reads on until an event speaks of this.
+/// Returns the next event that contains `word`.
 #[track_caller]
 fn tells(events: &mut Events, word: &str) -> Value {
     let mut others = Vec::new();
@@ -177,7 +177,7 @@ fn tells(events: &mut Events, word: &str) -> Value {
     panic!("no event speaks of {word:?}: {others:#?}")
 }
 
-/// The names of the members of the first object in a list.
+/// Returns the keys of the first object in a list.
 fn keys(list: &Value) -> Vec<String> {
     let first = list.get(0).and_then(Value::as_object);
     first.map(|object| object.keys().cloned().collect()).unwrap_or_default()
@@ -193,7 +193,7 @@ mod system {
 
     use super::*;
 
-    /// The user and group that are nobody on every Linux system.
+    /// UID and GID of `nobody` on every Linux system.
     const NOBODY: &str = "65534";
 
     #[test]
@@ -227,7 +227,7 @@ mod system {
         assert_eq!(invites.as_array().unwrap().len(), 1, "no secret was handed out: {invites}");
     }
 
-    /// Such a user was once told to start the agent, which ran.
+    /// The error must not advise starting the agent, which is already running.
     #[test]
     fn who_may_not_reach_the_socket_is_told_so_and_how_it_may() {
         let mut agent = Agent::named("pve-1");
@@ -247,8 +247,8 @@ mod system {
         assert!(!refused.stderr.contains("systemctl"), "it runs: {}", refused.stderr);
         mode(&socket, 0o666);
 
-        // The test's binary lies in the home of the first agent, so that the second's home may be
-        // closed.
+        // The copied binary is in the first agent's directory, so the second agent's can be made
+        // inaccessible.
         let other = Agent::start("pve-2");
         let folder = other.socket().parent().unwrap().to_owned();
         mode(&folder, 0o700);
@@ -257,7 +257,7 @@ mod system {
         assert!(!refused.stderr.contains("systemctl"), "it runs: {}", refused.stderr);
     }
 
-    /// The command once said that there were no agent's data.
+    /// A permission error must not be reported as a missing data directory.
     #[test]
     fn who_may_not_look_into_a_data_folder_is_not_told_that_it_is_empty() {
         let mut agent = Agent::named("pve-1");
@@ -277,10 +277,11 @@ mod system {
         reset(empty.to_str().unwrap()).exits(3).says(&["no agent's data"]);
     }
 
-    /// How to run the command line as nobody; `None` where that cannot be done.
+    /// Returns a function that runs the CLI as `nobody`, or `None` if that is not possible.
     fn nobody(agent: &Agent) -> Option<impl Fn(&Agent, &[&str]) -> Ran + use<>> {
         require_programs(&["setpriv"]);
-        // Nobody must reach the socket and the binary, whose folders may be closed to others.
+        // The user `nobody` needs access to the socket and the binary, whose directories may be
+        // private.
         let binary = agent.file("peerage");
         fs::copy(binary::peerage(), &binary).unwrap();
         let home = binary.parent().unwrap();

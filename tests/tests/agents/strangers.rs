@@ -1,6 +1,6 @@
-//! Hosts without an invitation keep nobody out, take little memory, and leave few lines in the log.
+//! Unauthenticated peers cannot block joins, exhaust memory or flood the log.
 //!
-//! The bounds are ten times those that the bench shows (`--rows strangers`), and twice in memory.
+//! The limits are ten times the benchmark results (`--rows strangers`), and twice for memory.
 
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -14,38 +14,39 @@ use peerage_tests::strangers::{Attack, STRANGERS_AT, UnderWay};
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
-/// How long a node with an invitation may take to join, and how long a member may take to be back
-/// after a restart.
+/// Maximum duration of a join with a valid invitation.
 const JOIN_WITHIN: Duration = Duration::from_secs(20);
 const BACK_WITHIN: Duration = Duration::from_secs(10);
 
-/// By how much an agent may grow.
+/// Maximum growth of the agent's resident memory, in bytes.
 const MORE_BYTES: f64 = 60e6;
 
-/// By how much an agent may grow with 256 connections over HTTPS.
+/// Maximum growth of the agent's resident memory with 256 HTTPS connections, in bytes.
 const HTTP_MORE_BYTES: f64 = 100e6;
 
-/// Lines that strangers may leave in the log of an agent, whatever they do.
+/// Maximum number of log lines that unauthenticated peers may cause.
 const LINES_MAX: usize = 20;
 
-/// How many connections the strangers have made at least before the joiner comes. With many
-/// addresses there are as many connections as addresses, so that all places have been taken.
+/// Minimum number of attacker connections before the join starts. Raised to the number of source
+/// addresses if that is larger, so that all slots are taken.
 const CONNECTIONS: u64 = 150;
 
-/// How large a packet of a handshake is at most.
+/// Maximum size of a handshake packet, in bytes.
 const PACKET_BYTES: usize = 1200;
 
-/// When the agent has sent nothing for so long, it has given the handshake up.
+/// Period of silence after which the agent is assumed to have abandoned the handshake.
 const HANDSHAKE_OVER: Duration = Duration::from_secs(6);
 
-/// A node joins and a member comes back while strangers attack. Once, with 128 silent connections
-/// or six handshakes a second, nobody could join; 128 others made the agent grow from 11 to 1,118
-/// MB; and the log had 500 lines a second.
+/// Asserts that a node can join and a member can reconnect during an attack.
+///
+/// Without pre-authentication limits, 128 silent connections or six handshakes per second block all
+/// joins, 128 busy connections grow the agent from 11 to 1,118 MB, and the log gets 500 lines per
+/// second.
 fn hold_out(attack: Attack, sources: usize) {
     let mut fleet = Fleet::found(2);
     let before = rss_bytes(fleet[0].pid());
     let lines = fleet[0].log().lines().count();
-    // The strangers attack all seeds that the Join Information names.
+    // Attack all seeds listed in the Join Information.
     let strangers = [0, 1].map(|index| UnderWay::begin(attack, sources, &fleet[index]));
     let enough = CONNECTIONS.max(sources as u64);
     for strangers in &strangers {
@@ -95,14 +96,14 @@ fn strangers_with_made_up_invitations_keep_nobody_out_and_leave_few_lines() {
     hold_out(Attack::Requests, 1);
 }
 
-/// A stranger that claims another's address makes the agent send to that address: at most three
-/// times what the stranger sent itself (RFC 9000, section 8.1).
+/// Anti-amplification limit: the agent sends a spoofed address at most three times the bytes
+/// received from it (RFC 9000, section 8.1).
 #[test]
 fn an_unproven_address_is_sent_little() {
     let agent = Agent::start("pve-1");
     agent.create("north");
     let to = SocketAddr::from((Ipv4Addr::LOCALHOST, agent.port().unwrap()));
-    // The test stands between the two: the agent's answers do not reach the stranger.
+    // The test proxies the first packet, so the agent's responses never reach the attacker.
     let near = UdpSocket::bind((STRANGERS_AT, 0)).unwrap();
     let far = UdpSocket::bind((STRANGERS_AT, 0)).unwrap();
     let strangers = UnderWay::begin_at(Attack::Handshakes, 1, &agent, near.local_addr().unwrap());
@@ -123,8 +124,8 @@ fn an_unproven_address_is_sent_little() {
     assert!(!answered.is_empty() && all <= most, "{sent} bytes had {answered:?} sent");
 }
 
-/// Hundreds of connections of HTTP/2, with as many requests on each as it may have, made the agent grow by
-/// 1.6 GB once.
+/// Asserts that memory stays bounded with hundreds of HTTP/2 connections, each with the maximum
+/// number of stalled requests. Without limits they take 1.6 GB.
 fn read_and_write_nothing(ill: Ill) {
     let agent = Agent::start("pve-1");
     let before = rss_bytes(agent.pid());
@@ -161,8 +162,7 @@ mod system {
 
     use super::*;
 
-    /// Strangers once held every place for joiners, each address no more than one, and a node with an
-    /// invitation found none.
+    /// Attackers with one connection per address must not be able to occupy every slot for joiners.
     #[test]
     fn silent_strangers_of_many_addresses_keep_nobody_out() {
         hold_out(Attack::Silence, MANY_SOURCES);

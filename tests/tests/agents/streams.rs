@@ -1,4 +1,4 @@
-//! Streams that a reader is too slow for, and agents that hang: neither passes without a word.
+//! Slow stream readers and hung agents: both must be reported.
 
 use std::io::{self, BufRead, BufReader, Lines};
 use std::process::{Child, ChildStdout, Stdio};
@@ -11,14 +11,14 @@ use peerage_tests::patience::{LATER, POLL, SOON};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// So many changes of this size are more than an agent and all pipes hold for a reader.
+/// Number of changes of [`CHANGE_BYTES`] each, enough to overflow the agent's buffer and all pipes.
 const CHANGES: u64 = 600;
 const CHANGE_BYTES: usize = 16 * 1024;
 
-/// The document that is written until a follower follows.
+/// Sentinel document, written until a follower has subscribed.
 const BEGIN: &str = "the-begin";
 
-/// A mirror that read too slowly once missed 3,000 changes without a word.
+/// A slow consumer must not miss changes silently.
 #[test]
 fn a_slow_reader_of_changes_is_told_how_many_it_missed_and_ends_with_1() {
     for (options, goes_on) in [(&[][..], false), (&["--on-gap", "continue"], true)] {
@@ -76,7 +76,7 @@ fn a_restart_of_the_agent_is_a_gap_in_what_it_tells() {
     }
 }
 
-/// `status`, `members` and `get` waited for a stopped agent without end and without a word.
+/// `status`, `members` and `get` must time out with an error if the agent process is stopped.
 #[test]
 fn an_agent_that_hangs_is_named_after_a_bound_and_goes_on_when_it_is_let() {
     let fleet = Fleet::found(1);
@@ -98,20 +98,20 @@ fn an_agent_that_hangs_is_named_after_a_bound_and_goes_on_when_it_is_let() {
     });
     agent.resume();
 
-    // The follower finds the agent again, and goes on behind the place where it was.
+    // The follower reconnects and resumes from its last position.
     agent.set("a/b", json!({"x": 3}));
     let item = watch.next().expect("it goes on");
     assert_eq!((&item["path"], &item["set"]["x"]), (&json!("a/b"), &json!(3)));
 }
 
-/// A command that follows a stream, and is read when the test likes.
+/// A CLI process that follows a stream. The test controls when its output is read.
 struct Follower {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
 impl Follower {
-    /// Starts it, and returns once it follows.
+    /// Starts the command and waits until it has subscribed.
     fn of(agent: &Agent, args: &[&str]) -> Self {
         let mut command = agent.cli_command(args);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -121,8 +121,8 @@ impl Follower {
         let follows = AtomicBool::new(false);
         thread::scope(|scope| {
             scope.spawn(|| {
-                // The follower is not told of changes from before its beginning, so the test writes
-                // until it is told of one.
+                // The follower sees no changes from before it subscribed, so write until it reports
+                // one.
                 while !follows.load(Ordering::Relaxed) {
                     agent.set(BEGIN, json!({ "now": format!("{:?}", Instant::now()) }));
                     thread::sleep(POLL);
@@ -135,14 +135,14 @@ impl Follower {
         Self { child, lines }
     }
 
-    /// The next item that is not of [`BEGIN`]; `None` where the command has ended.
+    /// Returns the next item that is not about [`BEGIN`], or `None` if the command has exited.
     fn next(&mut self) -> Option<Value> {
         let mut items = self.lines.by_ref().map(|line| line.unwrap());
         let line = items.find(|line| !line.contains(BEGIN))?;
         Some(serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}")))
     }
 
-    /// The exit code of the command, which must end by itself soon.
+    /// Waits for the command to exit and returns its exit code.
     fn exit(&mut self) -> Option<i32> {
         exit_of(&mut self.child, SOON).expect("it ends").code()
     }
@@ -155,7 +155,7 @@ impl Drop for Follower {
     }
 }
 
-/// The number in a place.
+/// Returns the sequence number of a stream position.
 fn place(id: &Value) -> u64 {
     id.as_str().unwrap().split_once('-').unwrap().1.parse().unwrap()
 }

@@ -1,4 +1,4 @@
-//! Notifications and metrics arrive at the servers that the settings name, also on bad days.
+//! Delivery of notifications and metrics to the configured servers, including during outages.
 
 use std::net::UdpSocket;
 use std::time::Duration;
@@ -39,7 +39,7 @@ fn a_death_that_all_nodes_see_reaches_each_matching_target_once() {
     }
 }
 
-/// With `PEERAGE_TESTS_SOAK=600` the server is away for ten minutes.
+/// With `PEERAGE_TESTS_SOAK=600`, the server is down for ten minutes.
 #[test]
 fn a_mail_server_that_was_away_gets_all_though_every_agent_was_killed_meanwhile() {
     let (mut fleet, mail) = (Fleet::found(3), Server::start(Protocol::Smtp));
@@ -78,7 +78,7 @@ fn a_node_that_may_not_send_has_its_own_events_sent_and_repeats_none_that_it_mis
     route(&fleet, json!({"target": ["hook"], "match-field": fields, "mode": "any"}));
     fleet[0].set("hooks/h1", json!({"run": "none", "paths": ["hooks"], "nodes": ["pve-2"]}));
     hook.gets(&["hooks/h1 failed", r#""severity":"warning""#, r#""witness":"pve-2""#]);
-    // A second failure was once no event while the first one lasted.
+    // A second failure must emit an event even while the first one persists.
     fleet[0].set("hooks/h2", json!({"run": "none", "paths": ["hooks"], "nodes": ["pve-2"]}));
     hook.gets(&["programs: hooks/h2 failed"]);
 
@@ -165,7 +165,7 @@ fn every_node_sends_its_metrics_to_each_kind_of_server_and_says_which_is_away() 
 }
 
 fn smtp(server: &Server, mode: &str) -> Value {
-    // The server refuses the first address, which once kept the mail from the second.
+    // The server rejects the first recipient, which must not prevent delivery to the second.
     let to = ["gone@example.org", "ops@example.org"];
     json!({"type": "smtp", "server": "localhost", "port": server.port, "mode": mode, "mailto": to})
 }
@@ -174,7 +174,7 @@ fn webhook(server: &Server, scheme: &str) -> Value {
     json!({"type": "webhook", "method": "post", "url": format!("{scheme}://localhost:{}/in?a=1", server.port)})
 }
 
-/// Sets a matcher, and waits until all nodes go by it.
+/// Sets a matcher and waits until all nodes have applied it.
 fn route(fleet: &Fleet, mut matcher: Value) {
     matcher["type"] = json!("matcher");
     fleet[0].set("notify/rule", matcher);

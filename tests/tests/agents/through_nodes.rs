@@ -1,4 +1,5 @@
-//! Any node for all nodes: one that hangs, and rights that two sides of a partition decided apart.
+//! Requests forwarded with `--node`, and merging of permissions changed on both sides of a
+//! partition.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -6,7 +7,7 @@ use std::time::{Duration, Instant};
 use peerage_tests::Fleet;
 use peerage_tests::patience::{LATER, until};
 
-/// What a node that does not answer may cost a caller: two seconds, and what a busy machine adds.
+/// Maximum time for a request to a hung node to fail: two seconds plus a margin for load.
 const TOLD_WITHIN: Duration = Duration::from_secs(6);
 
 #[test]
@@ -37,7 +38,7 @@ fn a_frozen_node_delays_only_those_who_ask_it_and_these_for_two_seconds() {
     );
 }
 
-/// Root of one host that was taken over told all others to leave, and to remove each other.
+/// Root on a compromised host must not be able to make other nodes leave or remove each other.
 #[test]
 fn who_belongs_is_decided_on_a_node_itself_and_not_through_it() {
     let fleet = Fleet::found(3);
@@ -79,18 +80,19 @@ mod system {
 
         let sides: [&[usize]; 2] = [&[0, 1], &[2, 3]];
         lab.partition(&sides);
-        // One side takes ada out, the other takes her out and in again, and notes something about her.
+        // One side removes ada from the group. The other removes and re-adds her, and sets a
+        // comment.
         run(0, "user set ada --quit editors");
         run(2, "user set ada --quit editors");
         run(2, "user set ada --join editors");
         run(2, "user set ada --comment fine");
-        // One side removes bob, the other gives him more.
+        // One side deletes bob, the other grants him more privileges.
         run(0, "user remove bob");
         run(2, "grant add --to user:bob --role Administrator --path /");
-        // One side forbids eve everything, the other grants it, for a while.
+        // One side denies eve everything, the other grants it temporarily.
         run(0, "grant add --to user:eve --role Administrator --path / --forbid");
         run(2, "grant add --to user:eve --role Administrator --path / --until 2h");
-        // Both add a user of one name.
+        // Both sides add a user with the same name.
         run(0, "user add zoe --comment first");
         run(2, "user add Zoe --comment second");
         assert!(
@@ -123,7 +125,7 @@ mod system {
         }
     }
 
-    /// What a user may do, as a node says.
+    /// Returns whether `agent` reports that `user` has the privilege on `/settings/dns`.
     fn may(agent: &Agent, user: &str, right: &str) -> bool {
         let told = agent.cli(&["user", "can", user, right, "/settings/dns", "--json"]);
         told.code == 0 && told.json()["allowed"] == true

@@ -1,4 +1,4 @@
-//! Answers that nobody reads, or slowly, and bodies that do not come.
+//! Responses that clients read slowly or not at all.
 
 use peerage_tests::Agent;
 use peerage_tests::client::Connection;
@@ -9,8 +9,7 @@ use serde_json::{Value, json};
 const DOCUMENTS: usize = 22;
 const DOCUMENT_BYTES: usize = 900_000;
 
-/// An answer that is sent in pieces is that of one moment, however slowly it is read and whatever
-/// is written meanwhile.
+/// A streamed response is a consistent snapshot, despite a slow reader and concurrent writes.
 #[test]
 fn an_answer_in_pieces_is_as_it_was_when_it_was_asked_for() {
     let agent = Agent::start("pve-1");
@@ -43,15 +42,16 @@ mod system {
 
     use super::*;
 
-    /// How many answers nobody reads, and how many documents of what size each of them holds.
+    /// Number of responses left unread.
     const UNREAD: usize = 60;
 
-    /// Ten times what the bench shows (`--rows users`).
+    /// Ten times the benchmark result (`--rows users`).
     const STATUS_WITHIN: Duration = Duration::from_millis(500);
 
     const GROWS_BY_MAX_BYTES: f64 = 400e6;
 
-    /// 60 answers of a 20 MB store that nobody read took 2,400 MB, and the node was called down.
+    /// If buffered in full, 60 unread responses from a 20 MB store take 2,400 MB and get the node
+    /// declared down.
     #[test]
     fn answers_that_nobody_reads_take_little_and_hold_up_nobody() {
         let Some(agent) = open_agent() else { return };
@@ -59,8 +59,8 @@ mod system {
         for n in 0..DOCUMENTS {
             agent.set(&format!("logs/{n:02}"), json!({ "text": "x".repeat(DOCUMENT_BYTES) }));
         }
-        // An unoptimized build encodes JSON far more slowly. There, all unread answers together may
-        // delay a request by as much as five of the sixty take to read.
+        // A debug build encodes JSON much more slowly, so allow a delay of five times the time to
+        // read one response.
         let began = Instant::now();
         assert_eq!(User::ROOT.get(&agent, "settings").unwrap().status, 200);
         let bound = STATUS_WITHIN.max(began.elapsed() * 5);

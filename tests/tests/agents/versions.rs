@@ -1,4 +1,5 @@
-//! Messages of a newer version. Tests beside a real older binary are in `system/versions.rs`.
+//! Forward compatibility with messages from a newer version. Tests with a real older binary are in
+//! `system/versions.rs`.
 
 use peerage_proto::codec;
 use peerage_proto::replica::sync::{PushFrame, chunks};
@@ -6,8 +7,7 @@ use peerage_tests::Fleet;
 use peerage_tests::hostile::{Hostile, Manner};
 use serde_json::json;
 
-/// A frame of a kind that the others did not know was taken for a breach of the protocol, and the
-/// connection with the newer node was closed each time.
+/// An unknown frame kind must not be treated as a protocol violation that closes the connection.
 #[test]
 fn what_only_a_newer_member_says_is_skipped_and_the_rest_of_its_words_count() {
     #[derive(serde::Serialize)]

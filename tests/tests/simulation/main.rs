@@ -1,13 +1,12 @@
-//! The promises of peerage, kept in thousands of worlds that go wrong.
+//! Deterministic simulation: checks the invariants in thousands of runs with injected faults.
 //!
 //! - `cargo test --test simulation` runs the first 60 seeds, and `--features system` 1,000 in all.
 //! - `PEERAGE_SEEDS=100000` runs that many instead of the first 60.
-//! - `PEERAGE_SEED=17` runs that one alone and shows the whole log of its events, also where no
-//!   promise breaks.
+//! - `PEERAGE_SEED=17` runs only that seed and prints its full event log, even if it passes.
 //!
-//! What is broken on purpose in the shell ([`Flaw`]) is caught below. To see that a broken rule is
-//! caught too, break one in `proto` (let `Register::insert` clear the siblings, take `removed` out
-//! of the terminal fields) and run this.
+//! A test below checks that bugs injected into the I/O shell ([`Flaw`]) are caught. To check the
+//! same for the core, introduce a bug in `proto` (make `Register::insert` clear the siblings, or
+//! take `removed` out of the terminal fields) and run this.
 
 mod scale_laws;
 #[cfg(feature = "system")]
@@ -22,23 +21,23 @@ use std::time::Instant;
 
 use peerage_tests::sim::{Flaw, Promise, World};
 
-/// How many worlds the first tier runs.
+/// Number of runs in the default test tier.
 const SEEDS: u64 = 60;
 
-/// Within how many worlds a flaw must be caught.
+/// Number of runs within which an injected bug must be caught.
 const SEEDS_FOR_A_FLAW: u64 = 600;
 
-/// How many threads share them.
+/// Number of worker threads.
 const THREADS: u64 = 2;
 
-/// How many events are shown of a world in which a promise broke.
+/// Number of log lines printed for a failed run.
 const LINES_SHOWN: usize = 60;
 
 #[test]
 fn every_promise_is_kept_in_every_world() {
     if let Some(seed) = number("PEERAGE_SEED") {
         let outcome = World::run(seed, None);
-        // Written, not printed: the harness would keep it back where no promise breaks.
+        // Write directly, because the test harness captures `println!` in passing tests.
         let log = outcome.log.tail(usize::MAX);
         writeln!(io::stdout(), "{log}").expect("standard output takes the log");
         if let Some(broken) = outcome.broken {
@@ -49,7 +48,7 @@ fn every_promise_is_kept_in_every_world() {
     run_worlds(0..number("PEERAGE_SEEDS").unwrap_or(SEEDS));
 }
 
-/// Runs the world of each seed, and panics at the first broken promise.
+/// Runs the simulation for each seed, and panics at the first invariant violation.
 fn run_worlds(seeds: Range<u64>) {
     let started = Instant::now();
     let spawn = |part| {
@@ -102,7 +101,7 @@ fn trouble_of_every_kind_comes() {
     }
 }
 
-/// A checker is worth something if it catches what it is for.
+/// Verifies the invariant checkers by injecting bugs that they must detect.
 #[test]
 fn every_flaw_of_a_shell_is_caught_by_the_promise_that_it_breaks() {
     let of_forgetting =
@@ -113,7 +112,7 @@ fn every_flaw_of_a_shell_is_caught_by_the_promise_that_it_breaks() {
         (Flaw::ShowsBeforeCommit, vec![Promise::CommitBeforeSpeech]),
         (Flaw::DiskLies, vec![Promise::AcknowledgedMeansKept, Promise::CommitBeforeSpeech]),
         (Flaw::ReusesIncarnation, vec![Promise::OneNumberOneChange]),
-        // What is lost then may be a setting, or a removal.
+        // The lost change may be a setting or a removal.
         (Flaw::AbsorbsCutSessions, vec![Promise::AlwaysWritable, Promise::RemovedStaysRemoved]),
         (Flaw::AdmitsTheRemoved, vec![Promise::RemovedStaysRemoved]),
         (Flaw::ForgetsWithoutAll, of_forgetting.clone()),
@@ -129,8 +128,8 @@ fn every_flaw_of_a_shell_is_caught_by_the_promise_that_it_breaks() {
     }
 }
 
-/// Runs every world of one thread, up to the first that breaks a promise. Answers with how many
-/// writes were acknowledged.
+/// Runs one thread's share of the seeds and returns the number of acknowledged writes. Panics at
+/// the first invariant violation.
 fn first_broken(seeds: Range<u64>) -> usize {
     let mut acknowledged = 0;
     for seed in seeds.step_by(THREADS as usize) {

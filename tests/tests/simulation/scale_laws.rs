@@ -1,4 +1,4 @@
-//! What must not grow with the number of nodes, counted in simulations: no clock is read.
+//! Scaling properties: costs that must not grow with the cluster size, measured in simulated time.
 
 use std::time::Duration;
 
@@ -7,12 +7,11 @@ use peerage_tests::sim::spread::{Loss, spread};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// How many datagrams an idle node sends per second, in a Data Center of so many nodes that is at
-/// rest.
+/// Returns the datagrams per second that each node sends in an idle cluster of `nodes` nodes.
 fn idle_datagrams_per_second(nodes: usize) -> f64 {
     let mut crowd = Crowd::new(nodes, 0.0, 7);
     crowd.until_all_see(nodes - 1, MINUTE).expect("all see all");
-    // The news of the start are passed on for a while.
+    // Let the startup gossip die down.
     crowd.pass(Duration::from_secs(20));
     let before = crowd.sent().datagrams;
     crowd.pass(MINUTE);
@@ -23,7 +22,7 @@ fn idle_datagrams_per_second(nodes: usize) -> f64 {
 fn an_idle_nodes_datagrams_do_not_grow_with_the_number_of_nodes() {
     let few = idle_datagrams_per_second(10);
     let many = idle_datagrams_per_second(150);
-    // A beat every 0.7 s, and a visit every 6 s.
+    // One heartbeat every 0.7 s, and one probe of another member every 6 s.
     assert!((1.5..1.7).contains(&few), "{few}");
     assert!((many / few - 1.0).abs() < 0.05, "{few} and {many}");
 }
@@ -48,7 +47,7 @@ fn a_death_among_150_is_known_to_all_within_seconds() {
     assert_eq!(crowd.false_downs(), 0);
 }
 
-/// Every node once dialled the dead agent, and so all connected with it when it came back.
+/// If every node dialled the dead agent, all of them would connect to it on its return.
 #[test]
 fn a_killed_agent_among_300_is_known_to_all_and_tried_by_few() {
     let mut crowd = Crowd::new(300, 0.01, 5);
@@ -57,7 +56,7 @@ fn a_killed_agent_among_300_is_known_to_all_and_tried_by_few() {
         crowd.pass(Duration::from_secs(10));
         crowd.kill_agent(dead);
         crowd.until_all_see(299 - dead, Duration::from_secs(1)).expect("all know");
-        // The 16 that keep it, and six helpers of each.
+        // The 16 nodes that have it in their active view, and six indirect probers for each.
         assert!(crowd.refused() <= 16 * 7, "{}", crowd.refused());
     }
     assert_eq!(crowd.false_downs(), 0);
@@ -71,7 +70,8 @@ fn a_quarter_of_all_datagrams_lost_condemns_none_of_100() {
     assert_eq!(crowd.false_downs(), 0);
 }
 
-/// A restarted node once asked for random parts of the table, and gave up on the last members.
+/// Requesting random parts of the member table would make a restarted node miss the last few
+/// members.
 #[test]
 fn a_restarted_node_meets_all_of_300_in_time_where_a_quarter_of_all_datagrams_is_lost() {
     let mut crowd = Crowd::new(300, 0.25, 1);
@@ -81,7 +81,7 @@ fn a_restarted_node_meets_all_of_300_in_time_where_a_quarter_of_all_datagrams_is
         crowd.kill_agent(node);
         crowd.until_all_see(298, MINUTE).expect("all know");
         crowd.restart(node);
-        // After this time the node may call the members down that it has not met.
+        // After this time the node may declare members down that it has not heard of.
         crowd.until_all_see(299, Duration::from_secs(10)).expect("it is back");
     }
     assert_eq!(crowd.false_downs(), 0);

@@ -1,5 +1,4 @@
-//! The disk of a simulated host: what was committed outlives every crash, and it can refuse, and be
-//! rolled back.
+//! A simulated disk. Commits survive crashes, and write failures and rollbacks can be injected.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,22 +10,23 @@ use peerage_proto::replica::{ChangeHash, Dot, StoreOp};
 
 use crate::flaw::Flaw;
 
-/// A lying disk loses one of so many commits.
+/// With [`Flaw::DiskLies`], one in this many commits is lost.
 const LIES_ONCE_IN: u64 = 7;
 
-/// A disk. Clones share it, as the agents of one host do, one after the other.
+/// A handle to a simulated disk. Clones share it, so that it outlives an agent's restart.
 #[derive(Debug, Clone)]
 pub(crate) struct SimulatedDisk {
-    /// Exchanged for another where the host is restored from a snapshot.
+    /// The contents. Replaced when the host is restored from a snapshot.
     memory: Arc<Mutex<MemoryDisk>>,
-    /// Whether the next commit is refused.
+    /// Whether the next commit fails.
     refuses: Arc<AtomicBool>,
     commits: Arc<AtomicU64>,
-    /// How many commits did nothing but settle twins, and the hashes that were stored under each number.
+    /// Number of commits that only resolved an equivocation, detected with the hashes stored per
+    /// dot in `hashes`.
     settlings: Arc<AtomicU64>,
     hashes: Arc<Mutex<BTreeMap<Dot, Vec<ChangeHash>>>>,
-    /// With [`Flaw::AcknowledgesBeforeCommit`], the writes that were acknowledged and are not kept
-    /// yet.
+    /// With [`Flaw::AcknowledgesBeforeCommit`], the writes that are acknowledged but not yet
+    /// stored.
     owed: Arc<Mutex<Vec<Write>>>,
     flaw: Option<Flaw>,
 }
@@ -44,19 +44,20 @@ impl SimulatedDisk {
         }
     }
 
-    /// Lets the next commit fail as if there were no space.
+    /// Makes the next commit fail with a disk-full error.
     pub(crate) fn refuse_once(&self) {
         self.refuses.store(true, Ordering::Relaxed);
     }
 
-    /// How many commits there were since the beginning, roll-backs or not. A commit does not count that
-    /// only puts a change in the place of its twin: if both are superseded, no digest shows that they
-    /// differ, and a session may settle them at any later time.
+    /// Returns the total number of commits, regardless of rollbacks.
+    ///
+    /// Commits that only resolve an equivocation are excluded: if both changes are superseded, no
+    /// digest reveals the difference, and a sync session may resolve it at any later time.
     pub(crate) fn commits(&self) -> u64 {
         self.commits.load(Ordering::Relaxed) - self.settlings.load(Ordering::Relaxed)
     }
 
-    /// Whether a write stores a change for the first time, under a number that another one had.
+    /// Returns whether `write` stores a new change under a dot already used by a different change.
     fn settles_twins(&self, write: &Write) -> bool {
         let Write::Replica(StoreOp::Put(change)) = write else { return false };
         let mut hashes = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
@@ -66,22 +67,22 @@ impl SimulatedDisk {
         is_new && stored.len() > 1
     }
 
-    /// A copy as it is now.
+    /// Returns a copy of the current contents.
     pub(crate) fn snapshot(&self) -> MemoryDisk {
         self.memory().snapshot()
     }
 
-    /// Goes back to a copy.
+    /// Restores a snapshot.
     pub(crate) fn roll_back(&self, to: &MemoryDisk) {
         *self.memory.lock().unwrap_or_else(PoisonError::into_inner) = to.snapshot();
     }
 
-    /// Loses what was not written yet, as a crash does.
+    /// Simulates a crash by discarding unwritten data.
     pub(crate) fn crash(&self) {
         self.owed.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
-    /// What it holds.
+    /// Loads the stored state.
     pub(crate) fn image(&self) -> Image {
         self.memory().load().expect("memory can be read")
     }

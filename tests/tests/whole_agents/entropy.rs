@@ -1,10 +1,9 @@
-//! Chance that a seed decides, for the thread that a simulation runs in.
+//! Deterministic randomness for the simulation thread.
 //!
-//! ring (keys of handshakes), rand's thread generator (quinn, the agent) and the hash
-//! maps of the standard library all draw from the kernel, by libc's `getrandom` or by `syscall`. So
-//! that one seed means one world to the last byte, this test's binary has its own versions of these
-//! two functions. A thread that was not seeded gets what the kernel gives, and every other system
-//! call goes through.
+//! ring (handshake keys), rand's thread generator (quinn, the agent) and the standard library's
+//! hash maps all get entropy from the kernel, through libc's `getrandom` or `syscall`. This test
+//! binary overrides both functions, so that a seed determines every byte of a run. Unseeded threads
+//! still get kernel entropy, and all other system calls are passed through.
 #![expect(
     unsafe_code,
     reason = "there is no other way to stand between a library and the kernel's randomness"
@@ -18,13 +17,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use peerage_tests::sim::dice::Dice;
 
-/// The number of the system call.
+/// System call number of `getrandom`.
 #[cfg(target_arch = "x86_64")]
 const SYS_GETRANDOM: c_long = 318;
 #[cfg(not(target_arch = "x86_64"))]
 const SYS_GETRANDOM: c_long = 278;
 
-/// Asks for the symbol that would have been found without this binary's.
+/// `dlsym` handle that finds the next definition of a symbol after this binary's.
 const RTLD_NEXT: *mut c_void = -1_isize as *mut c_void;
 
 type Getrandom = unsafe extern "C" fn(*mut c_void, usize, c_uint) -> isize;
@@ -35,7 +34,7 @@ thread_local! {
     static DICE: RefCell<Option<Dice>> = const { RefCell::new(None) };
 }
 
-/// From now on, all that this thread draws follows from the seed.
+/// Makes all further randomness on this thread deterministic.
 pub(crate) fn seed_this_thread(seed: u64) {
     DICE.with_borrow_mut(|dice| *dice = Some(Dice::new(seed)));
 }
@@ -45,7 +44,7 @@ unsafe extern "C" {
     fn __errno_location() -> *mut c_int;
 }
 
-/// Fills the buffer if this thread was seeded.
+/// Fills `buffer` and returns `true` if this thread is seeded.
 fn drawn(buffer: &mut [u8]) -> bool {
     DICE.with_borrow_mut(|dice| {
         let Some(dice) = dice else { return false };
@@ -56,12 +55,12 @@ fn drawn(buffer: &mut [u8]) -> bool {
     })
 }
 
-/// The function of libc that this binary's function of that name hides, looked up once. No lock
-/// guards it: locks wait by `syscall`, which is one of the two.
+/// Returns the address of the libc function that this binary overrides, cached in `found`. Uses no
+/// lock, because locks wait through `syscall`, which is itself overridden.
 fn behind(symbol: &CStr, found: &AtomicUsize) -> usize {
     match found.load(Ordering::Relaxed) {
         0 => {
-            // SAFETY: the name ends with a zero byte, and the handle is one that dlsym knows.
+            // SAFETY: the name is NUL-terminated, and `RTLD_NEXT` is a valid handle.
             let next = unsafe { dlsym(RTLD_NEXT, symbol.as_ptr()) as usize };
             assert_ne!(next, 0, "libc has this function");
             found.store(next, Ordering::Relaxed);
@@ -71,31 +70,30 @@ fn behind(symbol: &CStr, found: &AtomicUsize) -> usize {
     }
 }
 
-/// Stands in for libc's function, by which random bytes of the kernel are asked for.
+/// Overrides libc's `getrandom`.
 ///
 /// # Safety
-/// As of `getrandom(2)`: `buffer` takes `len` bytes.
+/// As for `getrandom(2)`: `buffer` must be valid for writes of `len` bytes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut c_void, len: usize, flags: c_uint) -> isize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     if len > 0 && !buffer.is_null() {
-        // SAFETY: the caller owns `len` bytes there, as it would tell the kernel.
+        // SAFETY: the caller guarantees that `buffer` is valid for `len` bytes.
         let buffer = unsafe { slice::from_raw_parts_mut(buffer.cast::<u8>(), len) };
         if drawn(buffer) {
             return len as isize;
         }
     }
     let next = behind(c"getrandom", &NEXT);
-    // SAFETY: libc's function of this name has this signature, and gets what this one got.
+    // SAFETY: libc's `getrandom` has this signature, and the arguments are passed on unchanged.
     unsafe { transmute::<usize, Getrandom>(next)(buffer, len, flags) }
 }
 
-/// Stands in for libc's function, by which system calls without a function of their own are made.
-/// The arguments of a variadic function lie in the same registers as those of this one; arguments
-/// that a call does not have are passed on unread.
+/// Overrides libc's `syscall`. The variadic arguments use the same registers as these parameters.
+/// Unused ones are passed on without being interpreted.
 ///
 /// # Safety
-/// As of `syscall(2)`.
+/// As for `syscall(2)`.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn syscall(
     number: c_long,
@@ -108,13 +106,13 @@ unsafe extern "C" fn syscall(
 ) -> c_long {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     if number == SYS_GETRANDOM && b > 0 && a != 0 {
-        // SAFETY: the arguments of this call are a buffer and its length.
+        // SAFETY: the first two arguments of `getrandom` are a buffer and its length.
         let buffer = unsafe { slice::from_raw_parts_mut(a as *mut u8, b as usize) };
         if drawn(buffer) {
             return b;
         }
     }
     let next = behind(c"syscall", &NEXT);
-    // SAFETY: libc's function of this name takes a number and up to six words.
+    // SAFETY: libc's `syscall` takes a number and up to six word-sized arguments.
     unsafe { transmute::<usize, Syscall>(next)(number, a, b, c, d, e, f) }
 }

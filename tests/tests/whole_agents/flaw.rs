@@ -1,15 +1,15 @@
-//! Mistakes made on purpose: a checker that catches none of them is worth nothing.
+//! Deliberately injected bugs, which verify that the invariant checkers work.
 
-/// One mistake. Each breaks a promise; a test names which.
+/// An injected bug. Each one violates an invariant, which a test specifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flaw {
-    /// The disk says that a commit is kept, and writes it with the next one: a crash loses it.
+    /// The disk acknowledges a commit but writes it only with the next one, so a crash loses it.
     AcknowledgesBeforeCommit,
-    /// The disk loses a commit now and then, and says nothing.
+    /// The disk silently loses some commits.
     DiskLies,
-    /// A cut in the network is never joined.
+    /// A network partition never heals.
     NeverHeals,
-    /// Someone goes on writing when all are said to be at rest.
+    /// A node keeps writing when the cluster should be idle.
     Chatters,
 }
 
@@ -17,7 +17,7 @@ impl Flaw {
     pub(crate) const ALL: [Self; 4] =
         [Self::AcknowledgesBeforeCommit, Self::DiskLies, Self::NeverHeals, Self::Chatters];
 
-    /// The flaw of that name.
+    /// Parses a variant name.
     pub(crate) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|flaw| format!("{flaw:?}") == name)
     }

@@ -1,5 +1,5 @@
-//! A simulated host: its disk, its clock, and the agent that runs on it, with an operator who asks
-//! the agent by the same interface as every front end.
+//! A simulated host with its disk, clock and agent. Operator commands go through the same API as
+//! every front end.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -37,19 +37,19 @@ use crate::flaw::Flaw;
 use crate::hostile::Attack;
 use crate::wire::{Air, bind};
 
-/// The port of every mesh.
+/// Mesh port of every host.
 const PORT: u16 = 4747;
 
-/// The time of day at which every world begins, in milliseconds since 1970.
+/// Wall-clock time at the start of every run, in milliseconds since the Unix epoch.
 const BEGINNING_MS: i64 = 1_800_000_000_000;
 
-/// How long a disk takes for half a commit, in milliseconds; one in ten takes ten times as long.
+/// Maximum disk latency for each half of a commit, in milliseconds. One in ten is ten times slower.
 const DISK_MS_MAX: u64 = 6;
 
-/// How long a write that is asked to wait waits for the others, in seconds.
+/// Timeout of a write that waits for other nodes, in seconds.
 const WAIT_S: u64 = 5;
 
-/// What an operator asks.
+/// A command to a simulated agent.
 #[derive(Debug, Clone)]
 pub(crate) enum Ask {
     Create,
@@ -78,7 +78,7 @@ pub(crate) enum Ask {
     },
     Leave,
     Status,
-    /// Not its operator asks this, but who took the host over.
+    /// Issued by the attacker on a compromised host, not by the operator.
     Attack {
         attack: Attack,
         path: String,
@@ -87,11 +87,11 @@ pub(crate) enum Ask {
     Look {
         histories: Vec<String>,
     },
-    /// Stops the agent in good order.
+    /// Stops the agent gracefully.
     Stop,
 }
 
-/// What an agent says when it did what it was asked.
+/// The result of a successful command.
 #[derive(Debug, Clone)]
 pub(crate) enum Said {
     Done,
@@ -103,7 +103,7 @@ pub(crate) enum Said {
     Looked(Box<View>),
 }
 
-/// All that a member shows of the settings.
+/// All settings data that a member exposes.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct View {
     pub(crate) documents: Vec<Document>,
@@ -112,7 +112,7 @@ pub(crate) struct View {
 }
 
 impl View {
-    /// The first thing that another member shows otherwise.
+    /// Describes the first difference from another member's view.
     pub(crate) fn difference(&self, other: &Self) -> String {
         fn first<T: PartialEq + std::fmt::Debug>(ours: &[T], theirs: &[T]) -> Option<String> {
             let differs = |thing: &&T| !theirs.contains(thing);
@@ -134,13 +134,13 @@ impl View {
     }
 }
 
-/// An order with the number by which its answer is known.
+/// A command with its request number.
 pub(crate) type Order = (u64, Ask);
 
-/// An agent's answer.
+/// A response with its request number.
 pub(crate) type Answered = (u64, Answer<Said>);
 
-/// What the world and the agents on a host share.
+/// State shared between the simulation driver and a host's agent.
 #[derive(Debug, Default)]
 struct Desk {
     orders: Option<mpsc::UnboundedSender<Order>>,
@@ -150,14 +150,14 @@ struct Desk {
     gave_up: Option<String>,
 }
 
-/// A host.
+/// A simulated host.
 #[derive(Debug)]
 pub(crate) struct Host {
     pub(crate) number: usize,
     pub(crate) disk: SimulatedDisk,
     key: Keypair,
     seed: u64,
-    /// With how many members its agent keeps connections at most.
+    /// Maximum size of the agent's active view.
     connections: usize,
     skew_ms: Mutex<i64>,
     backups: PathBuf,
@@ -195,7 +195,7 @@ impl Host {
         self.key.node_id()
     }
 
-    /// The name that its agent takes by default.
+    /// Returns the default node name.
     pub(crate) fn name(&self) -> String {
         format!("h{}", self.number)
     }
@@ -204,32 +204,32 @@ impl Host {
         Ipv4Addr::new(10, 77, 0, self.number as u8 + 1).into()
     }
 
-    /// Sets how far its clock is ahead, from the next start of its agent on.
+    /// Sets the clock offset, effective from the agent's next start.
     pub(crate) fn set_skew_ms(&self, skew_ms: i64) {
         *self.skew_ms.lock().unwrap_or_else(PoisonError::into_inner) = skew_ms;
     }
 
-    /// Hands an order to the agent; `false` where none runs.
+    /// Sends a command to the agent. Returns `false` if no agent is running.
     pub(crate) fn order(&self, order: Order) -> bool {
         self.desk().orders.as_ref().is_some_and(|orders| orders.send(order).is_ok())
     }
 
-    /// The answers since this was last asked.
+    /// Takes the responses received since the last call.
     pub(crate) fn answers(&self) -> Vec<Answered> {
         std::mem::take(&mut self.desk().answers)
     }
 
-    /// The node that runs on it.
+    /// Returns the running node, if any.
     pub(crate) fn node(&self) -> Option<Arc<Node>> {
         self.desk().node.upgrade()
     }
 
-    /// Why its agent stopped by itself, if it did since this was last asked.
+    /// Takes the error with which the agent exited since the last call, if any.
     pub(crate) fn gave_up(&self) -> Option<String> {
         self.desk().gave_up.take()
     }
 
-    /// Forgets the agent that ran on it.
+    /// Drops the handles to the previous agent.
     pub(crate) fn clear(&self) {
         let mut desk = self.desk();
         desk.orders = None;
@@ -240,7 +240,7 @@ impl Host {
         self.desk.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs an agent until it is told to stop, or cannot go on.
+    /// Runs an agent until it is stopped or fails.
     pub(crate) async fn live(self: Arc<Self>) -> turmoil::Result {
         if let Err(error) = self.clone().serve().await {
             self.desk().gave_up = Some(error.to_string());
@@ -339,7 +339,7 @@ impl Host {
     }
 }
 
-/// Does what an operator asks.
+/// Executes an operator command as root.
 async fn obey(agent: &Agent, ask: Ask) -> Answer<Said> {
     let root = Process { uid: 0, gid: 0, user: None, groups: Vec::new(), session: None };
     let root = Caller::Process(root);

@@ -1,5 +1,5 @@
-//! A member whose host was taken over: beside its agent, somebody signs with its key what no agent
-//! signs, and says to the others what is not so.
+//! A compromised member: alongside its agent, an attacker uses its key to sign invalid changes and
+//! send false messages.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,28 +18,28 @@ use peerage_proto::wire::StreamKind;
 use peerage_tests::hostile::signed;
 use peerage_tests::sim::dice::Dice;
 
-/// How long a peer may take to answer what it is told.
+/// Timeout for a peer's response.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// A number that no writer reaches.
+/// A sequence number that no writer reaches.
 const FAR: u64 = 1 << 50;
 
-/// What a hostile member does.
+/// An attack by a compromised member.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Attack {
-    /// It supersedes all that others will ever write to a field.
+    /// Supersedes all future writes of other nodes to a field.
     ClaimsTheFuture,
-    /// It writes with the latest stamp that there is.
+    /// Writes with the maximum timestamp.
     WritesInTheYear9999,
-    /// It gives one number to two changes, and shows each to other members.
+    /// Equivocates: signs two changes with the same dot and sends them to different members.
     SignsTwice,
-    /// It says in a session that it has brought what nobody wrote.
+    /// Claims in a sync session to have delivered changes that do not exist.
     ClaimsToHaveSeen,
-    /// It says that the members agreed on something, and that the peer has to take over what it holds.
+    /// Forges a GC watermark, to make the peer resync from the attacker's state.
     MakesUpAFloor,
-    /// It tells the others that all have agreed to forget.
+    /// Sends a forged GC certificate to all peers.
     SaysThatAllAgreed,
-    /// It sends what does not read.
+    /// Sends garbage.
     Babbles,
 }
 
@@ -54,7 +54,7 @@ impl Attack {
         Self::Babbles,
     ];
 
-    /// Carries it out by the connections of a membership, with the key of its node.
+    /// Runs the attack over the connections of `membership`, signing with `key`.
     pub(crate) async fn strike(
         self,
         membership: &Membership,
@@ -133,7 +133,7 @@ impl Attack {
         }
     }
 
-    /// Says these frames in a session, whatever the peer answers.
+    /// Sends `frames` in a sync session, ignoring the peer's responses.
     async fn speak(
         self,
         membership: &Membership,
@@ -157,7 +157,7 @@ fn have(floor: FloorMark) -> SyncFrame {
     SyncFrame::Have(Have { vector: Vector::default(), floor, contents: 0, salt: 0 })
 }
 
-/// A cut that closes all writers, whatever they write still.
+/// Returns a GC proposal that closes all writers, including active ones.
 fn closing(writers: &[Writer], floor: &Floor) -> Cut {
     let nodes: BTreeSet<&Writer> = writers.iter().collect();
     let closes =

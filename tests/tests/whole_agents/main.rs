@@ -1,14 +1,13 @@
-//! Whole agents in simulated worlds: every task of the agent, real QUIC with real TLS, on a
-//! simulated network, with simulated disks and clocks; the same seed, the same world, to the last byte
-//! of the last packet.
+//! Deterministic simulation of complete agents: all tasks and real QUIC with TLS, on a simulated
+//! network with simulated disks and clocks. A seed determines every byte of every packet.
 //!
-//! A world runs in a process of its own, which this test starts from its own binary: tokio counts
-//! its runtimes through the life of a process, and that number is in the seed of every `select!`.
+//! Each run is a child process of this test binary, because tokio counts runtimes per process and
+//! mixes that count into the seed of every `select!`.
 //!
-//! - `PEERAGE_SEED=n` replays one world and prints what happened in it.
-//! - `PEERAGE_SEEDS=n` runs so many worlds, from seed 0 on, rather than [`SEEDS`].
-//! - `PEERAGE_SECONDS=n` runs worlds for so long.
-//! - `PEERAGE_SPARSE=1` gives every world seven hosts that keep only some of each other.
+//! - `PEERAGE_SEED=n` replays one run and prints its log.
+//! - `PEERAGE_SEEDS=n` runs `n` seeds, starting at 0, instead of [`SEEDS`].
+//! - `PEERAGE_SECONDS=n` runs seeds for `n` seconds.
+//! - `PEERAGE_SPARSE=1` gives every run seven hosts with a sparse overlay.
 
 mod disk;
 mod entropy;
@@ -31,14 +30,14 @@ use std::time::{Duration, Instant};
 use self::flaw::Flaw;
 use self::world::{Outcome, World, is_sparse};
 
-/// How many worlds the first tier runs.
+/// Number of runs in the default test tier.
 const SEEDS: u64 = 4;
 
-/// How many worlds may be needed until one shows a mistake made on purpose.
+/// Number of runs within which an injected bug must be caught.
 const SEEDS_FOR_A_FLAW: u64 = 12;
 
-/// The kinds of trouble, in the words of the logs. Where many worlds ran, each must have happened
-/// at least once.
+/// Log substrings that identify each kind of fault. With enough runs, each must occur at least
+/// once.
 const TROUBLES: [&str; 14] = [
     "are cut from",
     "are not heard by",
@@ -56,22 +55,22 @@ const TROUBLES: [&str; 14] = [
     "is asked to Attack",
 ];
 
-/// From how many worlds on each kind of trouble must have happened. The first seeds are known to bring
-/// all kinds; with `PEERAGE_SPARSE` the same seeds make other worlds.
+/// Number of runs from which every kind of fault must have occurred. The first seeds are known to
+/// cover all kinds, but produce different runs with `PEERAGE_SPARSE`.
 const WORLDS_FOR_ALL_TROUBLES: u64 = 20;
 const SPARSE_WORLDS_FOR_ALL_TROUBLES: u64 = 200;
 
-/// How many events are shown of a world in which a promise broke.
+/// Number of log lines printed for a failed run.
 const LINES_SHOWN: usize = 80;
 
-/// The variables of a process that runs one world: its seed, and what is wrong in it.
+/// Environment variable that passes the seed to a child process. [`FLAW`] passes the injected bug.
 const WORLD: &str = "PEERAGE_TEST_WORLD";
 const FLAW: &str = "PEERAGE_TEST_FLAW";
 
-/// The variable that shows what the agents log, too.
+/// Environment variable that also enables the agents' logs.
 const LOG: &str = "PEERAGE_LOG";
 
-/// The test that such a process runs.
+/// Name of the test that a child process runs.
 const THIS: &str = "every_promise_is_kept_by_whole_agents_in_every_world";
 
 #[test]
@@ -89,7 +88,7 @@ fn every_promise_is_kept_by_whole_agents_in_every_world() {
     run_worlds(number("PEERAGE_SEEDS").unwrap_or(SEEDS), seconds);
 }
 
-/// Runs worlds from seed 0 on: for `seconds` if that is given, and otherwise `seeds` of them.
+/// Runs seeds starting at 0: for `seconds` if given, otherwise `seeds` of them.
 fn run_worlds(seeds: u64, seconds: Option<Duration>) {
     let started = Instant::now();
     let next = AtomicU64::new(0);
@@ -129,7 +128,7 @@ fn run_worlds(seeds: u64, seconds: Option<Duration>) {
         )
     });
     let Sums { worlds, packets, lasted_ms, rest_ms_max, acknowledged, troubles } = sums;
-    // Written, not printed: the harness keeps back what a test that passes prints.
+    // Write directly, because the test harness captures `println!` in passing tests.
     let took = started.elapsed().as_secs();
     let line = format!(
         "whole agents: {worlds} worlds, {} simulated minutes, {packets} packets, {acknowledged} \
@@ -152,7 +151,7 @@ fn a_seed_determines_every_byte_on_the_network_and_every_event() {
     assert_ne!(first.digest, other.digest);
 }
 
-/// A checker is worth something if it catches what it is for.
+/// Verifies the invariant checkers by injecting bugs that they must detect.
 #[test]
 fn every_flaw_is_caught_by_the_promise_that_it_breaks() {
     for (flaw, promises) in [
@@ -170,7 +169,7 @@ fn every_flaw_is_caught_by_the_promise_that_it_breaks() {
     }
 }
 
-/// Lets one world happen in this process, and prints how it went.
+/// Runs one simulation in this process and prints the outcome.
 fn one_world(seed: u64) {
     let flaw = env::var(FLAW).ok().and_then(|name| Flaw::named(&name));
     panics::keep();
@@ -204,7 +203,7 @@ fn one_world(seed: u64) {
     io::stdout().write_all(text.as_bytes()).expect("standard output takes the log");
 }
 
-/// How a world went, as its process told it.
+/// The outcome of a run, parsed from the child process's output.
 struct Ran {
     text: String,
     digest: u64,
@@ -216,7 +215,7 @@ struct Ran {
 }
 
 impl Ran {
-    /// Runs the world of a seed in a process of its own.
+    /// Runs the simulation for `seed` in a child process.
     fn of(seed: u64, flaw: Option<Flaw>) -> Self {
         let mut command = Command::new(env::current_exe().expect("this binary has a path"));
         command
@@ -252,14 +251,14 @@ impl Ran {
         }
     }
 
-    /// The last of its events.
+    /// Returns the last `lines` lines of the event log.
     fn tail(&self, lines: usize) -> String {
         let all: Vec<&str> = self.text.lines().collect();
         all[all.len().saturating_sub(lines)..].join("\n")
     }
 }
 
-/// What some worlds add up to.
+/// Statistics summed over several runs.
 #[derive(Default)]
 struct Sums {
     worlds: u64,
@@ -290,7 +289,7 @@ fn number(variable: &str) -> Option<u64> {
 mod system {
     use super::*;
 
-    /// Enough worlds that each kind of fault must have been injected.
+    /// Enough runs that every kind of fault must have been injected.
     #[test]
     fn every_promise_is_kept_by_whole_agents_in_24_worlds() {
         run_worlds(24, None);

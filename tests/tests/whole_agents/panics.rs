@@ -1,11 +1,11 @@
-//! Panics of the agents' tasks, which tokio would catch and nobody see.
+//! Records panics in the agents' tasks, which tokio would otherwise swallow.
 
 use std::panic;
 use std::sync::{Mutex, PoisonError};
 
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// From now on every panic of this process is kept.
+/// Installs a hook that records every panic in this process.
 pub(crate) fn keep() {
     let before = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
@@ -14,7 +14,7 @@ pub(crate) fn keep() {
     }));
 }
 
-/// The first panic since the process began.
+/// Returns the first recorded panic.
 pub(crate) fn first() -> Option<String> {
     PANICS.lock().unwrap_or_else(PoisonError::into_inner).first().cloned()
 }

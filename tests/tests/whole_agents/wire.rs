@@ -1,5 +1,5 @@
-//! The mesh's socket on a simulated network, and the air between all sockets of a world: what gets
-//! lost, what comes twice, and the digest of all that was sent.
+//! The mesh's socket on the simulated network, with packet loss, duplication and a digest of all
+//! traffic.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -18,16 +18,16 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::task::AbortHandle;
 use turmoil::net::UdpSocket;
 
-/// How many packets wait for an agent before the next is lost.
+/// Length of a socket's receive queue, in packets. Further packets are dropped.
 const WAITING_MAX: usize = 1024;
 
-/// The largest packet.
+/// Maximum packet size, in bytes.
 const PACKET_BYTES_MAX: usize = 65_536;
 
-/// The offset and the prime of FNV-1a with 64 bits, here over words.
+/// Offset basis and prime of 64-bit FNV-1a, applied here to words instead of bytes.
 const FNV: (u64, u64) = (0xcbf2_9ce4_8422_2325, 0x0000_0100_0000_01b3);
 
-/// What all packets of a world go through.
+/// The medium that all packets of a run pass through.
 #[derive(Debug)]
 pub(crate) struct Air {
     state: Mutex<AirState>,
@@ -48,20 +48,19 @@ impl Air {
         Arc::new(Self { state: Mutex::new(state) })
     }
 
-    /// How many of 100 packets get lost from now on, and how many of the others come twice.
+    /// Sets the percentage of packets lost, and the percentage of the remainder that is duplicated.
     pub(crate) fn turn(&self, loss_percent: u64, twice_percent: u64) {
         let mut state = self.lock();
         (state.loss_percent, state.twice_percent) = (loss_percent, twice_percent);
     }
 
-    /// How many packets were sent, and a number that differs where any byte, end or time of any of
-    /// them differs.
+    /// Returns the number of packets sent, and a digest of their contents, destinations and times.
     pub(crate) fn sent(&self) -> (u64, u64) {
         let state = self.lock();
         (state.packets, state.digest)
     }
 
-    /// Takes note of a packet. Answers with how often it arrives, if nothing else stops it.
+    /// Records a packet and returns how many copies to deliver: 0, 1 or 2.
     fn carry(&self, to: SocketAddr, bytes: &[u8]) -> usize {
         let elapsed = turmoil::sim_elapsed().unwrap_or_default();
         let mut state = self.lock();
@@ -95,14 +94,14 @@ impl Air {
     }
 }
 
-/// The function that binds sockets on the simulated host on which it is called.
+/// Returns a function that binds a socket on the simulated host that calls it.
 pub(crate) fn bind(air: &Arc<Air>) -> Bind {
     let air = air.clone();
     Arc::new(move |address| {
         let socket = Arc::new(Wire::bind(address, air.clone())?);
         Ok(Underlay {
             socket,
-            // A dead host of this world is silent.
+            // Dead simulated hosts send no ICMP errors.
             refusals: Refusals::default(),
             runtime: Arc::new(QuicRuntime),
             mtu_discovery: false,
@@ -112,7 +111,7 @@ pub(crate) fn bind(air: &Arc<Air>) -> Bind {
     })
 }
 
-/// A simulated UDP socket, as QUIC wants it.
+/// Adapts a simulated UDP socket to quinn's [`AsyncUdpSocket`].
 struct Wire {
     socket: Arc<UdpSocket>,
     arrived: Arc<Mutex<Arrived>>,
@@ -128,7 +127,7 @@ struct Arrived {
 
 impl Wire {
     fn bind(address: SocketAddr, air: Arc<Air>) -> io::Result<Self> {
-        // The simulated network answers at once.
+        // Binding on the simulated network completes immediately.
         let binding = pin!(UdpSocket::bind(address));
         let Poll::Ready(socket) = binding.poll(&mut Context::from_waker(Waker::noop())) else {
             return Err(io::Error::other("the simulated network does not bind at once"));
@@ -161,7 +160,7 @@ fn lock(arrived: &Mutex<Arrived>) -> MutexGuard<'_, Arrived> {
 
 impl Drop for Wire {
     fn drop(&mut self) {
-        // The port is free again once the pump is gone.
+        // Aborting the receive task releases the port.
         self.pump.abort();
     }
 }
@@ -180,7 +179,7 @@ impl AsyncUdpSocket for Wire {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let to = transmit.destination;
         for _ in 0..self.air.carry(to, transmit.contents) {
-            // Where nobody is, a packet gets lost.
+            // A packet to an unbound address is dropped.
             let _ = self.socket.try_send_to(transmit.contents, to);
         }
         Ok(())

@@ -1,8 +1,10 @@
-//! The files of one folder import each other without cycles, so that they can be read bottom-up.
+//! Checks that the files of each directory import each other without cycles, so that they can be
+//! read bottom-up.
 //!
-//! Cargo enforces this between crates. Here it is checked for each folder of modules inside a crate.
-//! A subfolder counts as one file. The parent module (`lib.rs`, `mod.rs`, or the file named after the
-//! folder) and tests are left out. A name that the parent re-exports counts for the file that defines it.
+//! Cargo enforces this between crates. This test does so for each module directory inside a crate.
+//! A subdirectory counts as one file. The parent module (`lib.rs`, `mod.rs`, or the file named
+//! after the directory) and tests are excluded. A name that the parent re-exports is attributed to
+//! the file that defines it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,7 +15,7 @@ use peerage_tests::binary;
 use super::imports::{Name, absolute, declares, imports, paths, production_code};
 use super::manifests::crates;
 
-/// Source texts, each with the module path below the file or subfolder that it belongs to.
+/// Source texts, each with its module path relative to the file or subdirectory that contains it.
 type Sources = Vec<(Name, String)>;
 
 #[test]
@@ -48,7 +50,7 @@ fn cycle_is_found_in_every_import_syntax() {
             assert!(cycle(to_b, "").is_empty() && cycle("", to_a).is_empty(), "{to_a} {to_b}");
         }
     }
-    // Items of the parent, other folders, comments and tests make no cycle.
+    // Items of the parent, other directories, comments and tests do not create a cycle.
     let tests = "#[cfg(test)]\nmod tests {\n    use super::a::A;\n}\nfn f() {}";
     for none in ["use super::Top;", "use crate::b::B;", "// super::a", "use super::C;", tests] {
         assert!(cycle("use super::b::B;", none).is_empty(), "{none}");
@@ -63,9 +65,9 @@ fn imports_of_a_nested_file_count_for_its_subfolder() {
     assert_eq!(folder.cyclic_imports(), ["a -> sub", "sub -> a"]);
 }
 
-/// A folder of modules.
+/// A directory of modules.
 struct Folder {
-    /// Its path, relative to the workspace.
+    /// Path relative to the workspace root.
     name: String,
     /// The path of the parent module.
     module: Name,
@@ -97,7 +99,7 @@ impl Folder {
         Self { name: name.to_owned(), module, reexports, files }
     }
 
-    /// Returns the other files of this folder that `file` refers to.
+    /// Returns the other files of this directory that `file` refers to.
     fn imports_of(&self, file: &str) -> BTreeSet<&str> {
         let mut imported = BTreeSet::new();
         for (below, text) in &self.files[file] {
@@ -130,7 +132,7 @@ impl Folder {
     }
 }
 
-/// Adds the folder at `path` and its subfolders to `folders`, and returns all sources in it.
+/// Adds the directory at `path` and its subdirectories to `folders`, and returns all sources in it.
 fn collect(path: &Path, name: &str, module: &[&str], folders: &mut Vec<Folder>) -> Sources {
     let mut files: BTreeMap<String, Sources> = BTreeMap::new();
     let mut parent = fs::read_to_string(path.with_extension("rs")).ok();

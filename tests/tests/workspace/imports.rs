@@ -1,4 +1,4 @@
-//! Paths of modules and items, read from a source text.
+//! A minimal parser that extracts module and item paths from Rust source.
 
 use std::iter::{self, Peekable};
 use std::str::Chars;
@@ -6,13 +6,13 @@ use std::str::Chars;
 /// The path of a module or an item.
 pub(super) type Name = Vec<String>;
 
-/// A path that is imported, and the name that it is given by `as`.
+/// An imported path with its `as` alias, if any.
 pub(super) type Leaf = (Name, Option<String>);
 
-/// What was not read yet.
+/// The remaining input.
 type Text<'t> = Peekable<Chars<'t>>;
 
-/// Whether a line declares the module that a file is.
+/// Returns whether `line` is the `mod` declaration of `file`.
 pub(super) fn declares(line: &str, file: &str) -> bool {
     let line = line.trim_start();
     let line = match line.strip_prefix("pub") {
@@ -22,7 +22,8 @@ pub(super) fn declares(line: &str, file: &str) -> bool {
     line.strip_prefix("mod ").is_some_and(|line| line.strip_suffix(';') == Some(file))
 }
 
-/// The path from the crate on that a path in a module means; none where it is of another crate.
+/// Resolves `path`, as written in `module`, relative to the crate root. Returns `None` for paths
+/// into other crates.
 pub(super) fn absolute(path: &[String], module: &[String]) -> Option<Name> {
     let mut path = path.iter();
     let mut absolute = match path.next()?.as_str() {
@@ -41,7 +42,7 @@ pub(super) fn absolute(path: &[String], module: &[String]) -> Option<Name> {
     Some(absolute)
 }
 
-/// All paths of a text that begin at the crate or beside the module.
+/// Returns all paths in `text` that start with `crate`, `super` or `self`.
 pub(super) fn paths(text: &str) -> Vec<Name> {
     let mut leaves = Vec::new();
     for head in ["crate::", "super::", "self::"] {
@@ -55,7 +56,7 @@ pub(super) fn paths(text: &str) -> Vec<Name> {
     leaves.into_iter().map(|(path, _)| path).collect()
 }
 
-/// All that a text imports.
+/// Returns all paths that `text` imports with `use`.
 pub(super) fn imports(text: &str) -> Vec<Leaf> {
     let mut leaves = Vec::new();
     for (at, head) in text.match_indices("use ") {
@@ -64,7 +65,7 @@ pub(super) fn imports(text: &str) -> Vec<Leaf> {
     leaves
 }
 
-/// Takes a path, or a tree of paths in braces, and notes each with the name that it is given by `as`.
+/// Parses a path or a `use` tree, and appends each leaf with its alias to `leaves`.
 fn leaves_of(text: &mut Text<'_>, before: &[String], leaves: &mut Vec<Leaf>) {
     let mut path = before.to_vec();
     loop {
@@ -111,8 +112,8 @@ fn skip_spaces(text: &mut Text<'_>) {
     while text.next_if(|c| c.is_whitespace()).is_some() {}
 }
 
-/// The text without comments and without what only tests compile. The sources are formatted, so an item ends with its first
-/// line, or with the first bracket that closes as far to the right as the item begins.
+/// Strips comments and `#[cfg(test)]` items. Relies on rustfmt: an item ends on its first line, or
+/// at the first closing bracket at its own indentation.
 pub(super) fn production_code(text: &str) -> String {
     let mut kept = Vec::new();
     let mut lines = text.lines().map(|line| line.split("//").next().unwrap_or_default().trim_end());

@@ -1,4 +1,4 @@
-//! Checks of the source tree: what Cargo and the compiler do not enforce themselves.
+//! Source tree checks for rules that Cargo and the compiler do not enforce.
 
 mod cycles;
 mod imports;

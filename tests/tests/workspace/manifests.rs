@@ -1,4 +1,4 @@
-//! Rules for the manifests whose violation would still compile.
+//! Rules for the Cargo manifests that the build does not enforce.
 
 use std::fs;
 
@@ -35,7 +35,7 @@ const IO_FREE: &[&str] = &[
 
 /// A member of the workspace.
 pub(super) struct Crate {
-    /// Its folder, relative to the workspace.
+    /// Directory relative to the workspace root.
     pub(super) folder: String,
     name: String,
     dependencies: Vec<String>,

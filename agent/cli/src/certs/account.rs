@@ -17,7 +17,7 @@ use crate::table::Table;
 use crate::text::or_unknown;
 use crate::{Client, Console, Outcome, Stop};
 
-/// How large a file with roots or with a key may be.
+/// Maximum size of a root certificate or key file, in bytes.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
 
 const ASKING: &str = "asking the CA";
@@ -28,27 +28,27 @@ pub enum AccountCommand {
     Add(AddArgs),
     /// List the accounts
     List,
-    /// Show an account, and who agreed to its terms
+    /// Show an account and who agreed to its terms
     Show(Named),
-    /// Give an account other contacts
+    /// Change the contacts of an account
     Update {
         #[command(flatten)]
         account: Named,
-        /// A mail address that the CA may write to; may be repeated
+        /// An email address at which the CA can contact you; may be repeated
         #[arg(long, value_name = "MAIL", required = true)]
         contact: Vec<String>,
     },
-    /// Give an account a new key
+    /// Replace the key of an account
     Rollover(Named),
-    /// Close an account at its CA, for good
+    /// Close an account at its CA permanently
     Deactivate {
         #[command(flatten)]
         account: Named,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
     },
-    /// Forget an account that no certificate uses; the CA is not told
+    /// Remove an account that no certificate uses; the CA is not notified
     Remove(Named),
 }
 
@@ -61,25 +61,25 @@ pub struct Named {
 
 #[derive(Debug, Args)]
 pub struct AddArgs {
-    /// Its name
+    /// The account's name
     name: String,
     /// The CA: letsencrypt, letsencrypt-staging, zerossl, google, buypass, or the URL of a directory
     /// [default: letsencrypt]
     #[arg(long, value_name = "NAME|URL", add = directories())]
     directory: Option<String>,
-    /// A mail address that the CA may write to; may be repeated
+    /// An email address at which the CA can contact you; may be repeated
     #[arg(long, value_name = "MAIL")]
     contact: Vec<String>,
-    /// Agree to the CA's terms; without this a terminal shows where they are, and asks
+    /// Agree to the CA's terms; otherwise their URL is shown on a terminal and you are asked
     #[arg(long)]
     agree_tos: bool,
-    /// The key id for external account binding, where the CA asks for one
+    /// The key id for external account binding (EAB), if the CA requires one
     #[arg(long, value_name = "ID", requires = "eab_hmac_key")]
     eab_kid: Option<String>,
-    /// The key for it: - reads it from stdin, @FILE from a file
+    /// The EAB key: - reads it from stdin, @FILE from a file
     #[arg(long, value_name = "-|@FILE", requires = "eab_kid")]
     eab_hmac_key: Option<String>,
-    /// The roots that the CA's server is verified with, in PEM [default: those of the host]
+    /// Root certificates for verifying the CA's server, in PEM [default: those of the host]
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
 }
@@ -150,7 +150,7 @@ async fn add(args: AddArgs, client: &Client, console: &mut Console) -> Outcome {
     tell(&account, words, console)
 }
 
-/// Reads the key for external account binding from where the argument says.
+/// Reads the external account binding key from stdin, a file or the argument itself.
 fn binding_key(given: String, console: &mut Console) -> Result<String, Stop> {
     let key = match given.strip_prefix('@') {
         Some(file) => read_text(file.as_ref(), FILE_BYTES_MAX)?,

@@ -1,4 +1,4 @@
-//! `peerage ca`: the Data Center's own certificate authority.
+//! `peerage ca`: the cluster's internal certificate authority.
 
 use clap::Subcommand;
 use peerage_api::certs::{Ca, GetCa, InitCa, RotateCa};
@@ -8,7 +8,7 @@ use crate::table::Table;
 use crate::text::printable;
 use crate::{Client, Console, Outcome};
 
-/// What the help ends with.
+/// The examples at the end of the help.
 pub(crate) const EXAMPLES: &str = "\
 Examples:
   peerage ca init --permit lab.example.org
@@ -16,34 +16,35 @@ Examples:
   peerage ca rotate
   peerage ca rotate --finish";
 
-/// Manage the Data Center's own CA.
+/// Manage the cluster's internal CA.
 #[derive(Debug, Subcommand)]
 pub enum CaCommand {
-    /// Make the CA, and a certificate for the pages of each node
+    /// Create the CA, and a certificate for each node's web UI
     ///
-    /// It may sign for `internal`, `localhost`, private networks, and the present names and addresses of the
-    /// nodes. Every member holds its key.
+    /// The CA may sign for `internal`, `localhost`, private networks, and the current names and
+    /// addresses of the nodes. Every member holds its key.
     Init {
-        /// A further domain, or network as address/prefix, that it may sign for; may be repeated
+        /// An additional domain, or network as address/prefix, that the CA may sign for; may be
+        /// repeated
         #[arg(long, value_name = "DOMAIN|NETWORK")]
         permit: Vec<String>,
-        /// Let it sign for any name: each member can then pose as any site to those who trust it
+        /// Allow any name: any member can then impersonate any site to clients that trust the CA
         #[arg(long, conflicts_with = "permit")]
         unconstrained: bool,
     },
-    /// Show its roots, what it may sign for, and what is left to do
+    /// Show the CA's roots, its permitted names and any pending steps
     Show,
-    /// Print the file that clients trust, in PEM
+    /// Print the root certificates for clients to trust, in PEM
     Export,
-    /// Make a new root; clients may trust the old one or the new one until --finish
+    /// Create a new root; clients may trust either root until --finish
     Rotate {
-        /// A further domain or network that the new root may sign for; may be repeated
+        /// An additional domain or network that the new root may sign for; may be repeated
         #[arg(long, value_name = "DOMAIN|NETWORK", conflicts_with = "finish")]
         permit: Vec<String>,
-        /// Drop the old root, since all clients trust the new one
+        /// Drop the old root, once all clients trust the new one
         #[arg(long)]
         finish: bool,
-        /// Finish though some nodes do not serve certificates of the new root yet
+        /// Finish even if some nodes do not serve certificates from the new root yet
         #[arg(long, requires = "finish")]
         force: bool,
     },

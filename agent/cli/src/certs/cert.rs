@@ -11,7 +11,7 @@ use super::{confirm, import, show, tell};
 use crate::completion::{certs, nodes};
 use crate::{Client, Console, Outcome};
 
-/// What the help ends with.
+/// The examples at the end of the help.
 pub(crate) const EXAMPLES: &str = "\
 Examples:
   peerage cert plan hosts '{node}.example.org' --count 1000
@@ -23,47 +23,48 @@ Examples:
 /// Manage certificates.
 #[derive(Debug, Subcommand)]
 pub enum CertCommand {
-    /// Add a certificate or change it, and follow its steps until its nodes have deployed it
+    /// Add or change a certificate, and show its progress until it is deployed
     #[command(after_help = EXAMPLES)]
     Add(AddArgs),
-    /// Tell what a certificate costs against the CA's limits; nothing is written or sent
+    /// Show how a certificate counts against the CA's rate limits; nothing is written or sent
     Plan {
         #[command(flatten)]
         wish: Wish,
-        /// Plan for so many nodes
+        /// Plan for this number of nodes
         #[arg(long, value_name = "N")]
         count: Option<u32>,
     },
-    /// List the certificates, those that end first at the top
+    /// List the certificates, earliest expiry first
     List,
-    /// Show a certificate: its steps, what each node saw in the pre-flight, and who serves it
+    /// Show a certificate: its steps, each node's pre-flight results, and the nodes that serve it
     Show {
         /// The certificate
         #[arg(add = certs())]
         name: String,
     },
-    /// Try now what a certificate still lacks, without waiting for the next attempt
+    /// Retry the pending steps of a certificate now, without waiting for the next attempt
     Order(OrderArgs),
-    /// Get a new certificate now, though the one in force is good
+    /// Renew a certificate now, even if it is not due
     Renew(OrderArgs),
-    /// Have the CA revoke a certificate; a new one with a new key is ordered
+    /// Revoke a certificate at the CA; a new one with a new key is ordered
     Revoke {
         #[command(flatten)]
         target: Target,
-        /// Why: unspecified, key-compromise, superseded or cessation-of-operation
+        /// The reason: unspecified, key-compromise, superseded or cessation-of-operation
         #[arg(long, default_value = "unspecified", value_parser = reason)]
         reason: RevocationReason,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
     },
-    /// Stop renewing a certificate, and using it for the pages; its files stay, and it is not revoked
+    /// Stop renewing a certificate and using it for the web UI; its files are kept, and it is not
+    /// revoked
     Remove {
         /// The certificate
         #[arg(add = certs())]
         name: String,
     },
-    /// Take over the certificates of certbot, acme.sh or Proxmox VE, without a new order
+    /// Import certificates from certbot, acme.sh or Proxmox VE, without a new order
     Import(import::ImportArgs),
 }
 
@@ -71,10 +72,10 @@ pub enum CertCommand {
 pub struct AddArgs {
     #[command(flatten)]
     wish: Wish,
-    /// A field to take away; may be repeated
+    /// A field to remove; may be repeated
     #[arg(long, value_name = "FIELD")]
     unset: Vec<String>,
-    /// Do not ask where the CA's limits make it take time
+    /// Do not ask for confirmation if the CA's rate limits cause a delay
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
@@ -86,7 +87,7 @@ pub struct Target {
     /// The certificate
     #[arg(add = certs())]
     name: String,
-    /// Only the certificate of this node, where each node has its own
+    /// Only the certificate of this node, if each node has its own
     #[arg(long, value_name = "NODE", add = nodes())]
     on: Option<String>,
 }
@@ -144,7 +145,7 @@ async fn add(args: AddArgs, client: &Client, console: &mut Console) -> Outcome {
     let (name, fields) = args.wish.read(client, console).await?;
     let mut planned = PlanCert { name: name.clone(), fields: fields.clone(), count: None };
     planned.fields.extend(args.unset.iter().map(|field| (field.clone(), serde_json::Value::Null)));
-    // The write tells what does not fit.
+    // Ignore a planning error: the write below reports invalid fields.
     if let Ok(plan) = client.call(&planned).await
         && plan.seconds > 0
     {

@@ -1,4 +1,5 @@
-//! `peerage cert import`: reads the folders of certbot, acme.sh and Proxmox VE, and changes nothing in them.
+//! `peerage cert import`: reads the directories of certbot, acme.sh and Proxmox VE without
+//! modifying them.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -17,29 +18,29 @@ use crate::source::read_text;
 use crate::table::Table;
 use crate::{Client, Console, Outcome};
 
-/// How large a chain or a key may be.
+/// Maximum size of a chain or key file, in bytes.
 const PEM_BYTES_MAX: u64 = 64 * 1024;
 
-/// How much of a folder's name is kept, so that a number still fits into the name of a certificate.
+/// Maximum length of a name derived from a directory. Leaves space for a numeric suffix.
 const NAME_CHARS_MAX: usize = 60;
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// Of certbot: /etc/letsencrypt, or one live/NAME. Of acme.sh: ~/.acme.sh, or one DOMAIN. Of Proxmox VE:
-    /// /etc/pve for this host's certificate, or one nodes/NAME
+    /// For certbot: /etc/letsencrypt, or one live/NAME. For acme.sh: ~/.acme.sh, or one DOMAIN. For
+    /// Proxmox VE: /etc/pve for this host's certificate, or one nodes/NAME
     folder: PathBuf,
-    /// Fields for each certificate. With account=NAME it is renewed when its time comes
+    /// Fields for each certificate. With account=NAME it is renewed when due
     #[arg(value_name = "FIELD=VALUE", add = assignments_of("certs"))]
     fields: Vec<Assignment>,
-    /// The name of the certificate, where there is only one [default: that of its folder]
+    /// The name of the certificate, if there is only one [default: the name of its directory]
     #[arg(long)]
     name: Option<String>,
-    /// Only tell what is found
+    /// Only list the certificates found
     #[arg(long)]
     dry_run: bool,
 }
 
-/// A certificate in the folder of another program.
+/// A certificate in the directory of another program.
 #[derive(Debug, Serialize)]
 struct Found {
     name: String,
@@ -85,7 +86,8 @@ pub(super) async fn import(args: ImportArgs, client: &Client, console: &mut Cons
     tell(&found, "nothing was imported", console)
 }
 
-/// Goes on after a certificate that is refused, since old folders often hold some that have ended.
+/// Imports the certificates. Continues after a rejected one, since old directories often contain
+/// expired certificates.
 async fn take_over(
     found: &[Found],
     fields: &Fields,
@@ -117,9 +119,9 @@ async fn take_over(
 }
 
 impl Found {
-    /// The certificate that lies directly in a folder.
+    /// Returns the certificate directly in `folder`, if there is one.
     fn at(folder: &Path) -> Option<Self> {
-        // `local` of Proxmox VE is a link to the folder that has the node's name.
+        // In Proxmox VE, `local` is a symlink to the directory named after the node.
         let real = folder.canonicalize().ok()?;
         let base = real.file_name()?.to_str()?;
         let domain = base.strip_suffix("_ecc").unwrap_or(base);
@@ -129,7 +131,7 @@ impl Found {
             ("acme.sh", domain, "fullchain.cer", domain_key.as_str()),
             ("Proxmox VE", proxy.as_str(), "pveproxy-ssl.pem", "pveproxy-ssl.key"),
         ];
-        // A file that may not be read counts, so that the error names it.
+        // An unreadable file still counts as found, so that the error names it.
         let file = |name: &str| {
             let path = folder.join(name);
             path.symlink_metadata().ok().and(path.to_str()).map(str::to_owned)
@@ -148,8 +150,8 @@ impl Found {
     }
 }
 
-/// The certificate in a folder, or those in the folders below it, each with a name of its own. So of /etc/pve only
-/// `local` is read, and the keys of other hosts stay where they are.
+/// Finds the certificate in a directory, or those in its immediate subdirectories, and gives each a
+/// unique name. In /etc/pve this reads only `local`, so the keys of other hosts are not copied.
 fn search(folder: &Path) -> io::Result<Vec<Found>> {
     if let Some(one) = Found::at(folder) {
         return Ok(vec![one]);
@@ -169,7 +171,7 @@ fn search(folder: &Path) -> io::Result<Vec<Found>> {
     Ok(found)
 }
 
-/// Makes the name of a folder one that a certificate may have.
+/// Converts a directory name into a valid certificate name.
 fn cert_name(folder: &str) -> String {
     let is_unfit = |c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c);
     let mut name = folder.replace('*', "wildcard").replace(is_unfit, "-");

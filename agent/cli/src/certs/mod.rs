@@ -18,7 +18,7 @@ use serde::Serialize;
 use super::table::Table;
 use super::{Client, Console, Outcome};
 
-/// What the help of `peerage acme` ends with.
+/// The examples at the end of the `peerage acme` help.
 pub(super) const ACME_EXAMPLES: &str = "\
 Examples:
   peerage acme account add le --contact ops@example.org
@@ -29,10 +29,10 @@ Examples:
 /// Manage ACME accounts and plugins.
 #[derive(Debug, Subcommand)]
 pub enum AcmeCommand {
-    /// Manage the accounts at certificate authorities, which all nodes share
+    /// Manage ACME accounts, which all nodes share
     #[command(subcommand)]
     Account(account::AccountCommand),
-    /// Manage the ways to prove that a name is yours
+    /// Manage the challenge plugins that prove control of a domain
     #[command(subcommand)]
     Plugin(plugin::PluginCommand),
 }
@@ -44,7 +44,7 @@ pub(super) async fn acme(command: AcmeCommand, client: &Client, console: &mut Co
     }
 }
 
-/// Prints the answer for a program, or says the words to a person.
+/// Prints `answer` as JSON with `--json`, otherwise prints the message.
 fn tell(answer: &impl Serialize, words: impl Display, console: &mut Console) -> Outcome {
     if console.wants_json() {
         return console.json(answer);
@@ -53,7 +53,8 @@ fn tell(answer: &impl Serialize, words: impl Display, console: &mut Console) -> 
     Ok(())
 }
 
-/// Asks before something that cannot be undone. A script has to say `--yes`.
+/// Asks for confirmation of an irreversible action. Without a terminal, it fails and asks for
+/// `--yes`.
 fn confirm(means: &str, question: &str, console: &mut Console) -> Outcome {
     if !console.can_ask() {
         let error = ApiError::new(ErrorCode::Refused, format!("nothing was changed: {means}"));

@@ -17,27 +17,28 @@ const SECTION: &str = "acme/plugins";
 pub enum PluginCommand {
     /// Add a plugin, or change its fields
     Add {
-        /// Its name
+        /// The plugin's name
         #[arg(add = plugins())]
         name: String,
         /// For http-01: standalone, webroot or proxy. For dns-01: rfc2136, exec or dns
         #[arg(value_name = "TYPE", add = types_of(SECTION))]
         kind: String,
-        /// Its fields, as `peerage settings schema acme/plugins` lists them; secrets by FIELD=- or FIELD=@FILE
+        /// Its fields, as listed by `peerage settings schema acme/plugins`; pass secrets as FIELD=-
+        /// or FIELD=@FILE
         #[arg(value_name = "FIELD=VALUE", add = assignments_of(SECTION))]
         fields: Vec<Assignment>,
-        /// A field to take away; may be repeated
+        /// A field to remove; may be repeated
         #[arg(long, value_name = "FIELD")]
         unset: Vec<String>,
     },
     /// List the plugins
     List,
-    /// Publish a challenge and look for it from several nodes, without a CA
+    /// Publish a challenge and check it from several nodes, without a CA
     Test {
         /// The plugin
         #[arg(add = plugins())]
         name: String,
-        /// The DNS name or IP address to try it with
+        /// The DNS name or IP address to test with
         domain: String,
     },
     /// Remove a plugin that no certificate uses

@@ -1,4 +1,4 @@
-//! Follows the steps of a certificate while nodes work on it.
+//! Polls and prints the progress of a certificate order.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,22 +13,22 @@ use super::show::{moment, step, word};
 use super::tell;
 use crate::{Client, Console, Outcome};
 
-/// The pause between two looks grows with the time that has passed, within these bounds.
+/// Bounds of the polling interval, which grows with the elapsed time.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(super) struct Waiting {
-    /// Return at once; the nodes go on by themselves
+    /// Return at once; the nodes continue in the background
     #[arg(long)]
     no_wait: bool,
-    /// How long to follow the steps; then the command ends with 6, and the nodes go on
+    /// How long to wait; after that the command exits with 6 and the nodes continue
     #[arg(long, value_name = "SPAN", default_value = "10m")]
     timeout: Span,
 }
 
-/// Tells each step, and succeeds only where the certificate is deployed or disabled. With `on`, only the
-/// certificate of that node counts.
+/// Prints each step, and succeeds only if the certificate ends up deployed or disabled. With `on`,
+/// only that node's certificate is considered.
 pub(super) async fn follow(
     mut cert: Cert,
     on: Option<&str>,
@@ -78,7 +78,7 @@ pub(super) async fn follow(
     Err(error.into())
 }
 
-/// The name of a node that was given by its name or by the beginning of its id.
+/// Resolves a node name or id prefix to the node's name.
 async fn name_of(node: &str, client: &Client) -> String {
     let members = client.call(&ListMembers {}).await.unwrap_or_default();
     let named = members.iter().find(|member| member.name.eq_ignore_ascii_case(node));

@@ -1,4 +1,4 @@
-//! Certificates, plans and findings as people read them.
+//! Formats certificates, plans and pre-flight results as tables.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::table::Table;
 use crate::text::{bare, count, or_unknown, value};
 use crate::{Console, Outcome};
 
-/// How many instances are shown in full, the worst first. The table of nodes has all.
+/// Maximum number of instances shown in full, worst first. The node table lists all of them.
 const INSTANCES_MAX: usize = 5;
 
 pub(super) fn list(certs: &[Cert], console: &mut Console) -> Outcome {
@@ -118,7 +118,7 @@ fn deployments(instances: &[CertInstance]) -> Table {
     table
 }
 
-/// The pre-flight, with a row for what each node saw.
+/// Renders the pre-flight results, one row per node.
 pub(super) fn findings(findings: &[Finding]) -> Table {
     let mut table = Table::new(&["SEEN FROM", "NAME", "LOOKED AT", "PRE-FLIGHT"]);
     for Finding { from, name, target, fault } in findings {
@@ -170,12 +170,12 @@ pub(super) fn fields(fields: &Fields) -> String {
     Vec::from_iter(fields.iter().map(|(field, set)| format!("{field}={}", value(set)))).join(" ")
 }
 
-/// The word that the api has for a state.
+/// Returns the API name of a state.
 pub(super) fn word(state: impl Serialize) -> String {
     bare(&serde_json::to_value(state).unwrap_or_default())
 }
 
-/// A time in milliseconds since 1970 as RFC 3339, to the second.
+/// Formats milliseconds since the Unix epoch as RFC 3339, to the second.
 pub(super) fn moment(at_ms: u64) -> String {
     Since::At(at_ms / 1000 * 1000).to_string().replace(".000", "")
 }

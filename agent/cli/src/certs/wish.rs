@@ -16,11 +16,11 @@ pub struct Wish {
     /// The name of the certificate
     #[arg(add = certs())]
     name: String,
-    /// Its DNS names and addresses, in which {node} is the name of each node; and its fields, as
-    /// `peerage settings schema certs` lists them
+    /// Its DNS names and addresses, in which {node} stands for each node's name, and its fields, as
+    /// listed by `peerage settings schema certs`
     #[arg(value_name = "DOMAIN|FIELD=VALUE", add = assignments_of("certs"))]
     terms: Vec<Term>,
-    /// Who signs it: the Data Center's own CA, or the CA of an account [default: the only account]
+    /// The issuer: the internal CA, or the CA of an account [default: the only account]
     #[arg(long, value_name = "internal|ACCOUNT", add = issuers())]
     ca: Option<String>,
 }
@@ -43,7 +43,7 @@ impl FromStr for Term {
 }
 
 impl Wish {
-    /// The name of the certificate, and the fields to set.
+    /// Returns the name of the certificate and the fields to set.
     pub(super) async fn read(
         self,
         client: &Client,

@@ -1,4 +1,4 @@
-//! Which guests a command means: those that it names, or those of a target.
+//! Selects the guests that a command acts on, by name or by a target expression.
 
 use peerage_api::guests::{GetTree, Guest, GuestName, ListGuests};
 use peerage_api::target::Target;
@@ -7,10 +7,10 @@ use peerage_api::{ApiError, ErrorCode};
 use super::rows::say_troubles;
 use crate::{Client, Console, Outcome};
 
-/// The guest of a name `NODE/[ENGINE:]NAME`.
+/// Resolves a name of the form `NODE/[ENGINE:]NAME` to one guest.
 ///
 /// # Errors
-/// There is none, or there are several; the error names them.
+/// If no guest or several guests match. The error lists the matches.
 pub(super) async fn one(text: &str, client: &Client) -> Result<Guest, ApiError> {
     let name: GuestName = text.parse().map_err(usage)?;
     let guests = client.call(&ListGuests { target: format!("node:{}", name.node) }).await?;
@@ -32,17 +32,18 @@ pub(super) async fn one(text: &str, client: &Client) -> Result<Guest, ApiError> 
     }
 }
 
-/// The guests that a command means.
+/// The guests that a command acts on.
 pub(super) struct Choice {
     pub(super) guests: Vec<Guest>,
-    /// Whether a target has chosen them, and not their names.
+    /// Whether they were selected by a target expression rather than by name.
     pub(super) is_target: bool,
-    /// The nodes that may have further guests of the target.
+    /// The nodes whose guests are unknown and may also match the target.
     unknown: Vec<String>,
 }
 
 impl Choice {
-    /// How a command ends that has done all for these guests.
+    /// Returns the result of a command that succeeded for all selected guests: an error if some
+    /// nodes were skipped.
     pub(super) fn end(&self) -> Outcome {
         if self.unknown.is_empty() {
             return Ok(());
@@ -55,16 +56,17 @@ impl Choice {
     }
 }
 
-/// The guests of several names, or of a target.
+/// Resolves several names, or a target expression, to guests.
 ///
 /// # Errors
-/// As [`one`]; or the words are neither names nor a target whose terms all have keys.
+/// Same as [`one`], or if the arguments are neither names nor a target in which every term has a
+/// key.
 pub(super) async fn several(
     words: &[String],
     client: &Client,
     console: &mut Console,
 ) -> Result<Choice, ApiError> {
-    // The value of a term may have a slash, as the name of an image does.
+    // The value of a term may contain a slash, as in an image name.
     let is_name = |word: &String| word.split_once('/').is_some_and(|(node, _)| !node.contains(':'));
     if words.iter().all(is_name) {
         let mut guests: Vec<Guest> = Vec::new();

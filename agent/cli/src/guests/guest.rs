@@ -1,4 +1,4 @@
-//! `peerage guest`: one guest, or several at once.
+//! `peerage guest`: actions on one or several guests.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -14,7 +14,7 @@ use crate::table::Table;
 use crate::text::{count, one_line, or_unknown};
 use crate::{Client, Console, Outcome};
 
-/// How many guests are asked at once.
+/// Maximum number of concurrent power requests.
 const AT_ONCE: usize = 8;
 
 pub(crate) const EXAMPLES: &str = "\
@@ -26,27 +26,27 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub enum GuestCommand {
-    /// Tell all that is known of a guest
+    /// Show the details of a guest
     Show {
         /// The guest, as NODE/NAME or NODE/ENGINE:NAME
         guest: String,
     },
     /// Start guests
     Start(PowerArgs),
-    /// Ask guests to shut down, and wait until they have
+    /// Shut down guests and wait until they have stopped
     ///
-    /// A guest that goes on is told as a failure, and is not killed. Only Docker and Podman kill a container after
-    /// its stop timeout, and the answer says so.
+    /// A guest that keeps running is reported as a failure and is not killed. Only Docker and
+    /// Podman kill a container after its stop timeout, and the result says so.
     Stop(PowerArgs),
-    /// Ask guests to shut down and start again
+    /// Shut down guests and start them again
     Restart(PowerArgs),
-    /// End guests at once; what they have not written is lost
+    /// Force-stop guests; unwritten data is lost
     Kill(PowerArgs),
-    /// Give guests no more processor time
+    /// Pause guests
     Pause(PowerArgs),
-    /// Let paused guests go on
+    /// Resume paused guests
     Resume(PowerArgs),
-    /// Give tags to guests, or take tags away
+    /// Add or remove tags of guests
     Tag {
         /// Guests as NODE/[ENGINE:]NAME, or a target such as node:pve-1 name:web-*
         #[arg(required = true)]
@@ -61,16 +61,17 @@ pub struct PowerArgs {
     /// Guests as NODE/[ENGINE:]NAME, or a target such as tag:prod state:running
     #[arg(required = true)]
     guests: Vec<String>,
-    /// How long each guest is given, up to 1h [default: 60s; for Docker and Podman the container's stop timeout]
+    /// The timeout per guest, up to 1h [default: 60s; for Docker and Podman the container's stop
+    /// timeout]
     #[arg(long, value_name = "SPAN")]
     timeout: Option<Span>,
-    /// An id for this action: asked again with the same id, it is not done again
+    /// An idempotency key: a repeated request with the same id is not executed again
     #[arg(long, value_name = "ID")]
     operation: Option<String>,
-    /// Only show the guests that are meant
+    /// Only show the selected guests
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask before the guests of a target, on a terminal
+    /// Do not ask for confirmation on a terminal when a target selects the guests
     #[arg(long, short)]
     yes: bool,
 }
@@ -78,10 +79,10 @@ pub struct PowerArgs {
 #[derive(Debug, Args)]
 #[group(required = true)]
 pub struct TagArgs {
-    /// A tag to give; several with commas
+    /// Tags to add, separated by commas
     #[arg(long, value_name = "TAG", value_delimiter = ',')]
     pub(super) add: Vec<String>,
-    /// A tag to take away; several with commas
+    /// Tags to remove, separated by commas
     #[arg(long, value_name = "TAG", value_delimiter = ',')]
     pub(super) remove: Vec<String>,
 }

@@ -13,27 +13,27 @@ use crate::follow::{again, may_pass};
 use crate::table::Table;
 use crate::{Client, Console, Outcome};
 
-/// How long `--watch` waits for further changes after one, so that changes of one moment cause one list.
+/// Debounce delay of `--watch`, so that a burst of changes prints one list.
 const SETTLE: Duration = Duration::from_millis(50);
 
-/// How often it shows a person the loads and ages anew.
+/// Refresh interval of loads and ages on a terminal.
 const REFRESH: Duration = Duration::from_secs(5);
 
 /// List the VMs and containers of all nodes.
 #[derive(Debug, Args)]
 pub struct GuestsArgs {
-    /// Which guests: a part of a name, or terms such as tag:prod state:running name:web-*
+    /// A filter: part of a name, or terms such as tag:prod state:running name:web-*
     target: Vec<String>,
-    /// Only those of this node
+    /// Only guests on this node
     #[arg(long, value_name = "NODE", add = nodes())]
     on: Option<String>,
-    /// Only those of this engine: docker, podman, libvirt, incus, lxc, machined, pve or qemu
+    /// Only guests of this engine: docker, podman, libvirt, incus, lxc, machined, pve or qemu
     #[arg(long)]
     engine: Option<String>,
-    /// Only those in this state: running, starting, stopping, stopped, paused, crashed or unknown
+    /// Only guests in this state: running, starting, stopping, stopped, paused, crashed or unknown
     #[arg(long)]
     state: Option<String>,
-    /// Go on, and print the list again whenever it changes
+    /// Print the list again whenever it changes
     #[arg(long)]
     watch: bool,
 }
@@ -41,7 +41,7 @@ pub struct GuestsArgs {
 /// Find the node or the guest that has an address or a name.
 #[derive(Debug, Args)]
 pub struct WhoHasArgs {
-    /// An IP address, a MAC address, an id, or a name, which may have * and ?
+    /// An IP address, a MAC address, an id, or a name, which may contain * and ?
     what: String,
 }
 

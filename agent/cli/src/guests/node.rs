@@ -1,4 +1,4 @@
-//! `peerage node`: maintenance, and the tags of nodes.
+//! `peerage node`: maintenance and node tags.
 
 use clap::{Args, Subcommand};
 use peerage_api::guests::{DrainNode, DrainReport, ResumeNode, StepOutcome, TagNode};
@@ -15,28 +15,29 @@ use crate::{Client, Console, Outcome};
 
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
-    /// Put a node into maintenance, and stop its guests one after the other
+    /// Put a node into maintenance and shut down its guests one at a time
     ///
-    /// Nobody is alarmed about a node in maintenance. The node goes on when this command is ended; `peerage node
-    /// resume` interrupts it. Guests of Swarm, Kubernetes and Proxmox HA are left to these.
+    /// Alerts about a node in maintenance are suppressed. The drain continues if this command is
+    /// interrupted; `peerage node resume` cancels it. Guests managed by Swarm, Kubernetes or
+    /// Proxmox HA are left to their manager.
     Drain {
         #[command(flatten)]
         args: MaintenanceArgs,
-        /// Why, for those who see the node in maintenance
+        /// The reason, shown with the maintenance state
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
-        /// How long each guest is given, up to 1h [default: as for `peerage guest stop`]
+        /// The timeout per guest, up to 1h [default: as for `peerage guest stop`]
         #[arg(long, value_name = "SPAN")]
         timeout: Option<Span>,
-        /// Do not ask, on a terminal
+        /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
     },
-    /// Start the guests that a drain has stopped, and end the maintenance
+    /// Start the guests that a drain stopped, and end the maintenance
     Resume(MaintenanceArgs),
-    /// Give tags to nodes, or take tags away
+    /// Add or remove tags of nodes
     Tag {
-        /// Names of nodes, or a target such as name:pve-* state:alive
+        /// Node names, or a target such as name:pve-* state:alive
         #[arg(required = true, add = nodes())]
         nodes: Vec<String>,
         #[command(flatten)]
@@ -46,7 +47,7 @@ pub enum NodeCommand {
 
 #[derive(Debug, Args)]
 pub struct MaintenanceArgs {
-    /// Its name, its id, or the beginning of its id
+    /// The node's name, id or id prefix
     #[arg(add = nodes())]
     node: String,
     /// Only show what would be done
@@ -55,7 +56,8 @@ pub struct MaintenanceArgs {
     /// Do not wait for the guests
     #[arg(long)]
     detach: bool,
-    /// Touch no guest: only set or take the mark, also of a node that is down
+    /// Only set or clear the maintenance flag and leave the guests alone; also works for an offline
+    /// node
     #[arg(long)]
     mark_only: bool,
 }

@@ -1,4 +1,4 @@
-//! Guests and engines as people read them.
+//! Formats guests and engine problems for display.
 
 use std::time::SystemTime;
 
@@ -41,7 +41,7 @@ pub(super) fn table<'g>(guests: impl IntoIterator<Item = &'g Guest>) -> Table {
     table
 }
 
-/// The state, with the engine's word where that says more, and with the age where it is old.
+/// Formats the state, with the engine's own status if it differs, and with the age of stale data.
 pub(super) fn state(guest: &Guest) -> String {
     let (state, word) = (guest.state.word(), &guest.engine_state);
     match guest.age_s {
@@ -64,7 +64,7 @@ pub(super) fn memory(guest: &Guest) -> String {
     guest.memory_bytes.map_or(UNKNOWN.to_owned(), size)
 }
 
-/// Says why a list may lack guests.
+/// Prints the reasons why a list may be incomplete.
 pub(super) fn say_troubles(branches: &[Branch], console: &mut Console) {
     for branch in branches {
         if !branch.known {

@@ -12,7 +12,7 @@ use crate::{Client, Console, Outcome};
 /// Show the Data Center with its nodes and their guests.
 #[derive(Debug, Args)]
 pub struct TreeArgs {
-    /// Which guests: a part of a name, or terms such as tag:prod state:running name:web-*
+    /// A filter: part of a name, or terms such as tag:prod state:running name:web-*
     target: Vec<String>,
 }
 
@@ -22,7 +22,7 @@ pub(crate) async fn tree(args: TreeArgs, client: &Client, console: &mut Console)
     if console.wants_json() {
         return console.json(&branches);
     }
-    // Who may look at one guest may not look at the node that answers.
+    // A user who may view one guest is not necessarily allowed to view the local node.
     let name = match client.call(&GetStatus {}).await {
         Ok(status) => {
             status.datacenter.map_or("(no Data Center)".to_owned(), |datacenter| datacenter.name)
@@ -80,7 +80,7 @@ impl Drawing<'_> {
         }
     }
 
-    /// Adds a row, and answers with the stem of the rows below it.
+    /// Adds a row, and returns the prefix for its children.
     fn row(&mut self, stem: &str, is_last: bool, [name, what, state, tags]: [&str; 4]) -> String {
         let (twig, below) = if is_last { ("└─ ", "   ") } else { ("├─ ", "│  ") };
         self.table.row([&format!("{stem}{twig}{name}"), what, state, tags]);

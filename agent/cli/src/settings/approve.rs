@@ -12,10 +12,10 @@ use super::{Client, Console, Outcome, WaitArgs, reached};
 
 #[derive(Debug, Args)]
 pub struct ApproveArgs {
-    /// The document; without it, list those that wait
+    /// The document; if omitted, list those that await approval
     #[arg(add = paths())]
     path: Option<String>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short, requires = "path")]
     yes: bool,
     #[command(flatten)]
@@ -40,7 +40,7 @@ pub(super) async fn approve(args: ApproveArgs, client: &Client, console: &mut Co
     if let Some(pending) = pending.as_ref().filter(|_| yes && !console.wants_json()) {
         console.table(&destination(pending))?;
     }
-    // A destination that changed after it was looked up here must not be approved unseen.
+    // Send the ETag, so that a destination that changed after this lookup is not approved unseen.
     let if_match = match pending {
         Some(pending) => pending.etag,
         None => {
@@ -60,7 +60,8 @@ pub(super) async fn approve(args: ApproveArgs, client: &Client, console: &mut Co
     reached("the approval", &outcome.wait)
 }
 
-/// Warns if the secrets of a document are withheld. Older agents and backups do not know that.
+/// Warns if the secrets of a document are withheld. Errors are ignored, since older agents and
+/// backups do not support the query.
 pub(super) async fn warn_if_pending(path: &str, client: &Client, console: &mut Console) {
     if let Ok(Some(pending)) = pending(path, client).await {
         warn(&pending, console);

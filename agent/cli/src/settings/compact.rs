@@ -1,4 +1,4 @@
-//! `compact`.
+//! `peerage settings compact`.
 
 use peerage_api::settings::{CompactSettings, Compacted, Room};
 

@@ -1,4 +1,4 @@
-//! `history --by` and `revert --by`: what one node did.
+//! `settings history --by` and `settings revert --by`: the audit log of one node.
 
 use peerage_api::deeds::{
     Deed, DeedKind, DocumentBack, ListDeeds, LostField, RevertDeeds, TakenBack,
@@ -70,7 +70,7 @@ pub(super) async fn take_back(
     }
 }
 
-/// What becomes of a document that goes back, in a line.
+/// Describes the revert of one document in one line.
 pub(super) fn as_before(DocumentBack { path, set, unset }: &DocumentBack) -> String {
     let back = (!set.is_empty()).then(|| format!("{} as before", set.join(", ")));
     let gone = (!unset.is_empty()).then(|| format!("{} taken away", unset.join(", ")));
@@ -78,7 +78,7 @@ pub(super) fn as_before(DocumentBack { path, set, unset }: &DocumentBack) -> Str
     format!("{path}: {}", what.join("; "))
 }
 
-/// What was taken back, for people: a line for each thing, and one for all.
+/// Describes a revert: one line per item, then a summary.
 fn told(taken: &TakenBack) -> Vec<String> {
     let TakenBack { node, documents, lost, invites, members, commits, dry_run, .. } = taken;
     let name = &node.name;

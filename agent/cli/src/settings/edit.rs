@@ -1,4 +1,4 @@
-//! `edit`: a document in the user's own editor, as TOML, with what is known of each field beside it.
+//! `settings edit`: edits a document as TOML in the user's editor, with help for each field.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
@@ -17,19 +17,19 @@ use super::super::completion::paths;
 use super::write::told;
 use super::{Client, Console, Outcome, Stop, WaitArgs, lag, reached};
 
-/// What a line begins with that says what was wrong with the last attempt.
+/// The prefix of the lines that show the error of the last attempt.
 const NOTE: &str = "#! ";
 
-/// How often a write is tried while others write the same document.
+/// Maximum number of write attempts while others write the same document.
 const TRIES_MAX: usize = 16;
 
-/// What is in `if_match` where there must be no document.
+/// The `if_match` value that requires the document not to exist.
 const NOTHING: &str = "nothing";
 
-/// Change a document in your editor.
+/// Edit a document in your editor.
 #[derive(Debug, Args)]
 pub struct EditArgs {
-    /// The document, such as storage/nas1; it comes into being where there is none
+    /// The document, such as storage/nas1; it is created if it does not exist
     #[arg(add = paths())]
     path: String,
     #[command(flatten)]
@@ -52,7 +52,7 @@ pub(super) async fn edit(args: EditArgs, client: &Client, console: &mut Console)
                     console.say(format_args!("{path}: nothing was changed"));
                     return Ok(());
                 }
-                // Who closes the editor without an answer to what was wrong gives up.
+                // Closing the editor without fixing the error aborts the edit.
                 Last::Refused(error) => return Err(kept(error, &edited).into()),
                 Last::Merged => {}
             }
@@ -91,25 +91,25 @@ pub(super) async fn edit(args: EditArgs, client: &Client, console: &mut Console)
     }
 }
 
-/// What the text says that the editor shows.
+/// What the editor currently shows.
 enum Last {
-    /// The document as it is.
+    /// The stored document.
     Seen,
-    /// What was refused, with the reason.
+    /// A rejected edit, with the error.
     Refused(ApiError),
-    /// The changes of both, where both changed the same field: to save it as it is means to want that.
+    /// A merge with conflicting fields. Saving it unchanged confirms it.
     Merged,
 }
 
 /// Why a document was not saved.
 struct Unsaved {
     error: ApiError,
-    /// What the document would be with the changes of others, where they changed the same fields.
+    /// The document merged with concurrent changes, if those touched the same fields.
     merged: Option<Fields>,
 }
 
-/// Writes what differs from the document as it was seen. Where somebody else wrote meanwhile, both
-/// changes hold, unless they are of one field. `None` where nothing differs.
+/// Writes the difference from the document as last read. Concurrent changes are merged unless they
+/// touch the same field. Returns `None` if nothing differs.
 async fn save(
     seen: &mut StampedDocument,
     mut wanted: Fields,
@@ -189,7 +189,7 @@ async fn read(path: &str, client: &Client) -> Result<StampedDocument, ApiError> 
     }
 }
 
-/// Opens the editor on a text, and returns what it left.
+/// Opens `shown` in the editor and returns the edited text.
 async fn edited(shown: &str) -> Result<String, Stop> {
     let failed = |error: &dyn std::fmt::Display| {
         ApiError::new(ErrorCode::Failed, format!("cannot let you edit: {error}"))
@@ -198,7 +198,7 @@ async fn edited(shown: &str) -> Result<String, Stop> {
     file.write_all(shown.as_bytes())?;
     let editor = ["VISUAL", "EDITOR"].into_iter().find_map(|name| env::var(name).ok());
     let editor = editor.filter(|editor| !editor.trim().is_empty()).unwrap_or("vi".to_owned());
-    // The variable may hold options, too.
+    // The variable may also contain options.
     let command = format!("{editor} \"$1\"");
     let ended = Command::new("sh").args(["-c", &command, "sh"]).arg(file.path()).status().await;
     let ended = ended.map_err(|error| failed(&error))?;
@@ -218,7 +218,7 @@ async fn edited(shown: &str) -> Result<String, Stop> {
     }
 }
 
-/// The error, with the place where the text is kept that was refused.
+/// Saves the rejected text to a file and adds its path to the error's hint.
 fn kept(error: ApiError, text: &str) -> ApiError {
     let keep = || -> std::io::Result<std::path::PathBuf> {
         let mut file = tempfile::Builder::new().prefix("peerage-").suffix(".toml").tempfile()?;
@@ -231,14 +231,14 @@ fn kept(error: ApiError, text: &str) -> ApiError {
     }
 }
 
-/// The error, with the file in which the text is that was refused.
+/// Adds the path of the file with the rejected text to the error's hint.
 fn in_file(error: ApiError, place: &Path) -> ApiError {
     let hint = error.hint.iter().map(|hint| format!("{hint}; ")).collect::<String>();
     let hint = format!("{hint}what you wrote is in {}", place.display());
     ApiError::new(error.code, error.message).hint(hint)
 }
 
-/// The document as a person edits it: its fields, and below them, as comments, those that it could have.
+/// Renders a document for editing: its fields, then the unset ones as comments.
 fn page(path: &str, fields: &Fields, section: Option<&SectionInfo>) -> Result<String, ApiError> {
     let mut page = format!(
         "# {path}\n# Change the fields, save, and close the editor. Lines that begin with # are ignored.\n\
@@ -280,7 +280,7 @@ fn about(info: &FieldInfo) -> String {
     format!("{}{required}: {}{}", info.about, info.expected, default.collect::<String>())
 }
 
-/// The name of a field as a key of TOML.
+/// Formats a field name as a TOML key.
 fn key(field: &str) -> String {
     let is_bare = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     if field.chars().all(is_bare) { field.to_owned() } else { format!("\"{field}\"") }
@@ -302,17 +302,17 @@ fn fields(edited: &str) -> Result<Fields, ApiError> {
     Ok(table.into_iter().map(|(field, value)| (field, from_toml(value))).collect())
 }
 
-/// What makes fields of others: those to set, and those to take away.
+/// Returns the fields to set and to unset to turn `before` into `after`.
 fn difference(before: &Fields, after: &Fields) -> (Fields, Vec<String>) {
     let set = after.iter().filter(|(field, value)| before.get(*field) != Some(value));
     let unset = before.keys().filter(|field| !after.contains_key(*field));
     (set.map(|(field, value)| (field.clone(), value.clone())).collect(), unset.cloned().collect())
 }
 
-/// What two people made of one document.
+/// The result of a three-way merge.
 struct Merged {
     fields: Fields,
-    /// The fields that both changed, and not alike. They are as the one at the editor wants them.
+    /// The fields that both sides changed differently. They have the local user's value.
     both: BTreeSet<String>,
 }
 
@@ -330,7 +330,7 @@ fn merged(before: &Fields, mine: &Fields, theirs: &Fields) -> Merged {
     merged
 }
 
-/// The text with what is wrong above it.
+/// Returns `text` with the error as comment lines at the top.
 fn noted(error: &ApiError, text: &str) -> String {
     let hint = error.hint.iter().flat_map(|hint| hint.lines());
     let note = error.message.lines().chain(hint).map(|line| format!("{NOTE}{line}\n"));

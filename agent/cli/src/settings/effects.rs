@@ -1,5 +1,5 @@
-//! `status`: whether a document has reached the programs of each node. `test`: whether a target takes what a
-//! node sends.
+//! `settings status` shows whether a document is applied on each node. `settings test` checks that
+//! a target accepts what a node sends.
 
 use clap::Args;
 use peerage_api::effects::{Effect, ListEffects, TestTarget};

@@ -1,4 +1,4 @@
-//! `export` and `apply`: all documents as one JSON text, and back.
+//! `settings export`, `apply` and `diff`: all documents as one JSON text, and back.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,40 +15,39 @@ use super::super::source::read_text;
 use super::super::text::{one_line, value};
 use super::{Client, Console, Outcome, Stop, WaitArgs, lag, reached};
 
-/// The largest file that is applied: far above all settings of a Data Center.
+/// Maximum size of a file to apply, in bytes. Far above the size of all settings of a cluster.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
 pub(super) async fn export(client: &Client, console: &mut Console) -> Outcome {
     let all = ListDocuments::default();
     let documents = console.attend("asking the agent", client.call(&all)).await?;
-    // The export is JSON with or without `--json`, and in lines, so that two exports can be
-    // compared.
+    // Always print indented JSON, even without `--json`, so that two exports can be diffed.
     console.json_text(&documents)
 }
 
-/// Set what a file says, in all documents or in none.
+/// Write the documents of a file atomically.
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
-    /// The file, or - for stdin, or a folder with such files: TOML, YAML or JSON that names documents and
-    /// below each its fields, or what `export` printed. What it does not name stays as it is
+    /// A file, - for stdin, or a directory of files: TOML, YAML or JSON that maps document paths to
+    /// fields, or the output of `export`. Anything not listed stays unchanged
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
-    /// Say what would be done, and do nothing
+    /// Only show what would be done
     #[arg(long)]
     dry_run: bool,
-    /// Take documents away that lie at or below this path and that the file does not name: `web` for
-    /// web and web/a, not for webmail
+    /// Remove documents at or below this path that are not in the file: `web` matches web and
+    /// web/a, but not webmail
     #[arg(long, value_name = "PREFIX")]
     prune: Option<String>,
-    /// Write N documents at a time, for a file that is too large for one write. Each part is written whole
-    /// or not at all. Put a document behind those that it refers to
+    /// Write N documents at a time, for a file that is too large for one write. Each part is
+    /// atomic. List a document after those that it refers to
     #[arg(long, value_name = "N", conflicts_with = "prune")]
     parts: Option<NonZeroUsize>,
     #[command(flatten)]
     wait: WaitArgs,
 }
 
-/// Sets the fields that differ from what the file says, as one commit.
+/// Writes the fields that differ from the file, as one commit.
 pub(super) async fn apply(args: ApplyArgs, client: &Client, console: &mut Console) -> Outcome {
     let ApplyArgs { file, dry_run, prune, parts, wait: WaitArgs { wait, timeout } } = args;
     let documents = read(&file, console)?;
@@ -107,7 +106,7 @@ pub(super) async fn apply(args: ApplyArgs, client: &Client, console: &mut Consol
     }
 }
 
-/// Refuses a file that names a document twice: in two parts the later one would win.
+/// Rejects a file that lists a document twice: across two parts, the later one would silently win.
 fn named_once(documents: &[Document]) -> Result<(), ApiError> {
     let mut named = BTreeSet::new();
     match documents.iter().find(|document| !named.insert(composed(&document.path))) {
@@ -120,16 +119,16 @@ fn named_once(documents: &[Document]) -> Result<(), ApiError> {
     }
 }
 
-/// The result of two parts together.
+/// Combines the results of two parts.
 fn together(before: Applied, after: Applied) -> Applied {
     Applied {
         changed: before.changed + after.changed,
         unchanged: before.unchanged + after.unchanged,
         removed: before.removed + after.removed,
-        // No part takes anything away, so these are all of one kind.
+        // `--parts` excludes `--prune`, so all these paths are changes, not removals.
         paths: [before.paths, after.paths].concat(),
         changes: [before.changes, after.changes].concat(),
-        // The outcome that counts is that of the part that reached fewer nodes.
+        // Report the outcome of the part that reached fewer nodes.
         wait: if before.wait.met { after.wait } else { before.wait },
         ..after
     }
@@ -166,13 +165,13 @@ fn too_large(size: usize) -> ApiError {
     )
 }
 
-/// The error, and what the parts before it wrote: those stay.
+/// Adds to the error what the earlier parts wrote, which is not rolled back.
 fn stopped_after(before: &Applied, error: ApiError) -> ApiError {
     let message = format!("{} (in the parts before it: {})", error.message, told(before));
     ApiError { message, ..error }
 }
 
-/// The documents of a file, or of all files of a folder that say documents.
+/// Reads the documents of a file, or of all TOML, YAML and JSON files in a directory.
 fn read(file: &Path, console: &mut Console) -> Result<Vec<Document>, Stop> {
     let name = file.display().to_string();
     if name == "-" {
@@ -204,13 +203,13 @@ fn read(file: &Path, console: &mut Console) -> Result<Vec<Document>, Stop> {
     Ok(documents)
 }
 
-/// Tell what `apply` would change.
+/// Show what `apply` would change.
 #[derive(Debug, Args)]
 pub struct DiffArgs {
-    /// The file or the folder, as for `apply`
+    /// The file or directory, as for `apply`
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
-    /// As for `apply`: also the documents that it would take away
+    /// As for `apply`: also show the documents that would be removed
     #[arg(long, value_name = "PREFIX")]
     prune: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! `revert --all` and `verify`.
+//! `settings revert --all` and `settings verify`.
 
 use peerage_api::deeds::LostField;
 use peerage_api::going_back::{RevertSettings, Verified, VerifyHistory, WentBack, WrongChange};
@@ -35,7 +35,7 @@ pub(super) async fn go_back(
     reached("what is as before", &went.wait)
 }
 
-/// Checks the signatures of the history on the node that is asked.
+/// Verifies the signatures of the history on the queried node.
 pub(super) async fn verify(client: &Client, console: &mut Console) -> Outcome {
     let verified = console.attend("checking signatures", client.call(&VerifyHistory {})).await?;
     let Verified { changes, nodes, wrong } = &verified;

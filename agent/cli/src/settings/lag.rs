@@ -1,4 +1,4 @@
-//! `lag`: which nodes do not hold yet what this one holds.
+//! `settings lag`: the nodes that are not yet in sync with this one.
 
 use peerage_api::members::{Lag, ListLag};
 
@@ -6,7 +6,7 @@ use super::super::table::Table;
 use super::super::text::{UNKNOWN, age, count, or_unknown, short};
 use super::{Client, Console, Outcome};
 
-/// How many members are named that do not have a write yet.
+/// Maximum number of lagging members named in the progress line.
 const NAMED_MAX: usize = 3;
 
 pub(super) async fn lag(client: &Client, console: &mut Console) -> Outcome {
@@ -44,7 +44,7 @@ pub(super) async fn lag(client: &Client, console: &mut Console) -> Outcome {
     Ok(())
 }
 
-/// Waits for a write, and shows how far it is on its way.
+/// Awaits a write and shows its replication progress.
 pub(super) async fn attend<T>(
     write: impl Future<Output = T>,
     client: &Client,
@@ -54,7 +54,7 @@ pub(super) async fn attend<T>(
     console.attend_with("waiting for the nodes", progress, write).await
 }
 
-/// How many members hold all that this node holds, and which do not.
+/// Describes how many members are in sync with this node, and names those that are not.
 fn so_far(members: &[Lag]) -> String {
     let late = members.iter().filter(|member| !member.in_sync);
     let named = late.clone().take(NAMED_MAX).map(|member| match &member.message {

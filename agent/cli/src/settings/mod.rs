@@ -20,7 +20,7 @@ use peerage_api::{ApiError, ErrorCode, Span, Wait, WaitOutcome};
 pub(super) use self::write::{Assignment, given};
 use super::{Client, Console, Outcome, Stop};
 
-/// Read and write the settings of the Data Center.
+/// Read and write the cluster's settings.
 #[derive(Debug, Subcommand)]
 pub enum SettingsCommand {
     /// List documents with their fields
@@ -30,71 +30,71 @@ pub enum SettingsCommand {
     /// Set fields of a document
     #[command(after_long_help = sections_help())]
     Set(write::SetArgs),
-    /// Change a document in your editor, as TOML, with help beside each field
+    /// Edit a document as TOML in your editor, with help for each field
     ///
-    /// VISUAL or EDITOR names the editor. If somebody else changes another field meanwhile, both changes
-    /// hold. If it is the same field, the editor opens again and says so.
+    /// VISUAL or EDITOR selects the editor. Concurrent changes to other fields are merged. If the
+    /// same field was changed, the editor opens again and shows the conflict.
     Edit(edit::EditArgs),
-    /// Set fields of a document for a while: unless you confirm it, all nodes go back by themselves
+    /// Set fields as a trial: all nodes revert automatically unless you confirm
     ///
-    /// Each node goes back by its own clock, also where nobody reaches it any more. So a change of the network
-    /// that cuts you off ends by itself.
+    /// Each node reverts by its own clock, even if it is unreachable. So a network change that
+    /// locks you out undoes itself.
     Try(write::TryArgs),
-    /// Make what is tried in a document stay
+    /// Keep the trial changes of a document
     Confirm(write::ConfirmArgs),
-    /// Take fields of a document away, or the whole document
+    /// Remove fields of a document, or the whole document
     Unset(write::UnsetArgs),
-    /// Tell what was written to a document, or by a node, the newest first
+    /// Show the changes to a document, or by a node, newest first
     ///
-    /// With --by, it tells all that a node has signed: the settings that it wrote, the members that it
-    /// let in or removed, its invitations, and what it changed of the rights. The node may have been
-    /// removed. Where a command takes a change back, it stands beside it.
+    /// With --by, shows the audit log of a node: the settings that it wrote, the members that it
+    /// admitted or removed, its invitations, and its changes to permissions. This also works for a
+    /// removed node. If a command can revert a change, it is shown next to it.
     History(show::HistoryArgs),
-    /// Make a document what it was after an earlier change, or take back what a node wrote
+    /// Revert a document to an earlier state, or revert the changes of a node
     ///
-    /// With --by, each field that still shows what that node wrote gets the value that it had before,
-    /// and the open invitations that the node made are revoked. What others wrote since then stays.
-    /// Members that the node let in also stay, and are named. A field whose earlier value is not kept
-    /// any more stays as it is and is named; the rest is taken back all the same.
+    /// With --by, each field that still has that node's value is reset to its previous value, and
+    /// the node's active invitations are revoked. Later changes by other nodes are kept. Members
+    /// that the node admitted also stay, and are listed. A field whose previous value is no longer
+    /// stored is left unchanged and listed; the rest is still reverted.
     Revert(write::RevertArgs),
-    /// Tell which fields a document may have: those of its section
+    /// Show the fields that the documents of a section may have
     ///
-    /// A document whose path begins with the name of a section has the fields of that section, and each
-    /// write is checked. Any other document is free.
+    /// A document whose path begins with a section name has the fields of that section, and every
+    /// write is validated. Other documents may have any fields.
     Schema(schema::SchemaArgs),
-    /// List edits of one field of which none knew of the other
+    /// List conflicts: concurrent edits of the same field
     Conflicts,
-    /// Decide which edit of a conflict is to hold, or set another value
+    /// Resolve a conflict by choosing an edit or setting another value
     Settle(write::SettleArgs),
-    /// List the secrets that nodes know which are gone, until you set new ones
+    /// List the secrets that former members know, until you rotate them
     Secrets,
     /// List secrets that are withheld from their destination, or approve one such destination
     ///
-    /// A stored secret goes only to a destination that was set by someone who may read the secret, or
-    /// who supplied it. Concurrent edits, a revert or an expired trial can leave a document with another
-    /// one. Approving takes the right secrets.audit.
+    /// A stored secret is only sent to a destination that was set by someone who may read the
+    /// secret, or who supplied it. Concurrent edits, a revert or an expired trial can leave a
+    /// document with another destination. Approving requires the privilege secrets.audit.
     Approve(approve::ApproveArgs),
-    /// Check that each change which this node keeps is signed by the node that it names
+    /// Verify the signature of every change that this node stores
     Verify,
-    /// Tell which nodes do not hold the same settings yet, and why
+    /// Show which nodes are not in sync yet, and why
     Lag,
-    /// Tell whether a document has reached the programs of each node, and if not, why
+    /// Show whether a document is applied on each node, and if not, why
     Status(effects::StatusArgs),
     /// Send a test notification, or the metrics, from this node to a target now
     Test(effects::TestArgs),
-    /// Print each change as it comes
+    /// Print changes as they happen
     Watch(watch::WatchArgs),
-    /// Write all documents of a file or a folder (TOML, YAML or JSON), or none
+    /// Write all documents of a file or directory (TOML, YAML or JSON) atomically
     Apply(files::ApplyArgs),
-    /// Tell what `apply` would change, field by field
+    /// Show what `apply` would change, field by field
     Diff(files::DiffArgs),
     /// Print all documents, for `apply`
     Export,
-    /// Forget the history of the settings on this node, and give the disk's room back
+    /// Discard the settings history on this node to free disk space
     ///
-    /// History yields by itself where settings need its room: this is for a disk that is short of
-    /// space. What shows, and what is in a conflict, stays; `history` and `revert` have nothing
-    /// earlier any more, on this node.
+    /// History is evicted automatically when the settings need the space, so this is only for a
+    /// nearly full disk. Current values and conflicts are kept. Afterwards, `history` and `revert`
+    /// have no earlier changes on this node.
     Compact,
 }
 
@@ -130,18 +130,19 @@ pub(super) async fn run(
     }
 }
 
-/// How far a write must come before its command returns.
+/// How far a write must replicate before its command returns.
 #[derive(Debug, Clone, Args)]
 struct WaitArgs {
-    /// Return once it is on: this node (local), more than half (majority), all, or N nodes
+    /// Wait until the write is on: this node (local), more than half of the nodes (majority), all,
+    /// or N nodes
     #[arg(long, value_name = "local|majority|all|N", default_value = "local")]
     wait: Wait,
-    /// How long to wait for that; then the command ends with 6
+    /// How long to wait; after that the command exits with 6
     #[arg(long, value_name = "SPAN", default_value = "10s")]
     timeout: Span,
 }
 
-/// Whether as many nodes hold what was written as the caller asked for.
+/// Fails unless the write reached as many nodes as the caller asked for.
 fn reached(what: &str, wait: &WaitOutcome) -> Result<(), Stop> {
     if wait.met {
         return Ok(());

@@ -1,4 +1,4 @@
-//! `schema`: which fields the documents of sections have.
+//! `settings schema`: the fields of each section.
 
 use clap::Args;
 use peerage_api::schema::{FieldInfo, ListSections, SectionInfo};
@@ -8,10 +8,10 @@ use super::super::completion::sections;
 use super::super::table::Table;
 use super::{Client, Console, Outcome};
 
-/// Tell which fields a document may have.
+/// Show the fields that a document may have.
 #[derive(Debug, Args)]
 pub struct SchemaArgs {
-    /// The section, such as storage, or the path of a document; without it, all sections
+    /// The section, such as storage, or the path of a document; if omitted, all sections
     #[arg(add = sections())]
     section: Option<String>,
     /// One of its types, such as nfs

@@ -1,4 +1,4 @@
-//! `list`, `get`, `history` and `conflicts`.
+//! `settings list`, `get`, `history`, `secrets` and `conflicts`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -22,29 +22,30 @@ use super::{Client, Console, Outcome, deeds};
 /// List documents with their fields.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Only documents whose path begins so, letter by letter: g for g1 and gateway/lan, storage/
-    /// for all below storage
+    /// Only documents whose path starts with this string: g for g1 and gateway/lan, storage/ for
+    /// all below storage
     #[arg(default_value = "", hide_default_value = true, add = paths())]
     prefix: String,
-    /// Tell of each field who wrote it and when
+    /// Show who wrote each field, and when
     #[arg(long, conflicts_with = "at")]
     full: bool,
-    /// As they were then: a span back (2h) or a time (2026-01-02T03:04:05Z)
+    /// Show the state at this time: a duration ago (2h) or a timestamp (2026-01-02T03:04:05Z)
     #[arg(long, value_name = "TIME")]
     at: Option<Since>,
-    /// Read them out of this backup, and ask no agent: what `peerage backup` wrote, or a folder in
-    /// `backup` of a data folder
+    /// Read from this backup instead of an agent: a file from `peerage backup`, or a directory
+    /// under `backup` in a data directory
     #[arg(long = "in", value_name = "FILE")]
     file: Option<PathBuf>,
 }
 
-/// Who is asked: the backup, if one is named, or else the agent. Of a damaged backup it warns.
+/// Returns a client for the backup, if one is given, or else for the agent. Warns if the backup is
+/// damaged.
 fn asked(
     file: Option<PathBuf>,
     client: &Client,
     console: &mut Console,
 ) -> Result<Client, ApiError> {
-    // A damaged file is refused. Of the folder that a node kept, what is left counts.
+    // A damaged backup file is rejected, but an archived directory is read as far as it is intact.
     if let Some(folder) = file.as_ref().filter(|file| file.is_dir())
         && let Some(damage) = (client.backups()?.look)(folder)?.damage
     {
@@ -79,14 +80,14 @@ pub(super) async fn list(args: ListArgs, client: &Client, console: &mut Console)
     Ok(())
 }
 
-/// Says what does not fit the section of a document.
+/// Warns about the schema violations of a document.
 fn warn_of(path: &str, faults: &[String], console: &mut Console) {
     for fault in faults {
         console.warn(one_line(&format!("{path} does not fit its section: {fault}")));
     }
 }
 
-/// A row for each field, with the field's origin where that was asked for.
+/// Renders one row per field, with its origin if `meta` is given.
 fn fields(fields: &Fields, meta: Option<&BTreeMap<String, FieldMeta>>) -> Table {
     let mut table = match meta {
         Some(_) => Table::new(&["FIELD", "VALUE", "STAMP", "WRITER", "ACTOR"]),
@@ -114,22 +115,22 @@ pub struct GetArgs {
     /// One of its fields
     #[arg(add = fields_to_name())]
     field: Option<String>,
-    /// Tell of each field who wrote it and when
+    /// Show who wrote each field, and when
     #[arg(long, conflicts_with = "field")]
     full: bool,
-    /// Show the secrets, too. It takes the right to see them, and is told as an event
+    /// Also show secrets. This requires the privilege to read them, and is logged as an event
     #[arg(long)]
     reveal: bool,
-    /// As it was right after the change with this stamp, as `history` tells it
+    /// Show the state right after the change with this stamp, as listed by `history`
     #[arg(long, value_name = "STAMP", conflicts_with = "full")]
     at: Option<String>,
-    /// Read it out of this backup, and ask no agent: what `peerage backup` wrote, or a folder in
-    /// `backup` of a data folder
+    /// Read from this backup instead of an agent: a file from `peerage backup`, or a directory
+    /// under `backup` in a data directory
     #[arg(long = "in", value_name = "FILE")]
     file: Option<PathBuf>,
 }
 
-/// Fails where secrets were asked for that do not open: their fields, each with the reason.
+/// Fails if requested secrets could not be decrypted, naming each field and the reason.
 fn all_opened<'d>(unopened: impl Iterator<Item = (&'d String, &'d String)>) -> Outcome {
     let told = Vec::from_iter(
         unopened.map(|(field, why)| one_line(&format!("{field} does not open: {why}"))),
@@ -189,20 +190,20 @@ pub(super) async fn get(args: GetArgs, client: &Client, console: &mut Console) -
     }
 }
 
-/// Tell what was written to a document, or by a node.
+/// Show the changes to a document, or by a node.
 #[derive(Debug, Args)]
 pub struct HistoryArgs {
     /// The document; with --by: only the settings at or below this path
     #[arg(required_unless_present = "by", add = paths())]
     path: Option<String>,
-    /// All that this node has signed: its name, its id, or the beginning of its id
+    /// Show everything that this node has signed: its name, id or id prefix
     #[arg(long, value_name = "NODE", conflicts_with = "file", add = nodes())]
     by: Option<String>,
-    /// With --by: from when on, as a span back (2h), a time (2026-01-02T03:04:05Z), or ever
+    /// With --by: the start, as a duration ago (2h), a timestamp (2026-01-02T03:04:05Z), or ever
     #[arg(long, value_name = "TIME", requires = "by", default_value = "ever")]
     since: Since,
-    /// Read it out of this backup, and ask no agent: what `peerage backup` wrote, or a folder in
-    /// `backup` of a data folder
+    /// Read from this backup instead of an agent: a file from `peerage backup`, or a directory
+    /// under `backup` in a data directory
     #[arg(long = "in", value_name = "FILE")]
     file: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! `watch`.
+//! `peerage settings watch`.
 
 use clap::Args;
 use peerage_api::events::{WatchSettings, WatchedChange};
@@ -7,11 +7,11 @@ use super::super::follow::{GapArgs, follow};
 use super::super::text::{change, one_line};
 use super::{Client, Console, Outcome};
 
-/// Print each change as it comes.
+/// Print changes as they happen.
 #[derive(Debug, Args)]
 pub struct WatchArgs {
-    /// Only documents whose path begins so, letter by letter: g for g1 and gateway/lan, storage/
-    /// for all below storage
+    /// Only documents whose path starts with this string: g for g1 and gateway/lan, storage/ for
+    /// all below storage
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `set`, `unset` and `revert`.
+//! The `settings` commands that write: `set`, `try`, `confirm`, `unset`, `revert` and `resolve`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -25,17 +25,18 @@ pub struct SetArgs {
     /// The document, such as storage/nas1
     #[arg(add = paths())]
     path: String,
-    /// What to set. VALUE is JSON where it reads as JSON (true, [1], {"a": 1}), a number only where it
-    /// prints back as it is typed (1.5, not 1.50), else a text. FIELD=@FILE sets the text of the file
-    /// as it is, FIELD=- that of stdin (a terminal asks for a secret); '"@x"' is a text that begins so
+    /// The fields to set. VALUE is parsed as JSON if possible (true, [1], {"a": 1}), as a number
+    /// only if it round-trips (1.5, not 1.50), and otherwise as a string. FIELD=@FILE sets the
+    /// exact contents of a file, FIELD=- those of stdin (a terminal prompts for a secret); '"@x"'
+    /// is a string that starts with @
     #[arg(required = true, value_name = "FIELD=VALUE", add = assignments())]
     fields: Vec<Assignment>,
-    /// Write only if the document still has this ETag, as `get --json` shows it; with `nothing`, only if there
-    /// is no such document
+    /// Write only if the document still has this ETag, as shown by `get --json`; with `nothing`,
+    /// only if the document does not exist
     #[arg(long, value_name = "ETAG")]
     if_match: Option<String>,
-    /// The values are secrets: they are sealed, and only `get --reveal` shows them. Fields of sections that are
-    /// secret need no such word
+    /// Store the values as encrypted secrets, which only `get --reveal` shows. Not needed for
+    /// fields that their section defines as secret
     #[arg(long)]
     secret: bool,
     #[command(flatten)]
@@ -49,19 +50,19 @@ pub struct Assignment {
     given: Given,
 }
 
-/// Where the value of an assignment is.
+/// The source of an assignment's value.
 #[derive(Debug, Clone, PartialEq)]
 enum Given {
-    /// In the argument itself.
+    /// The argument itself.
     Typed(Value),
-    /// The text of this file.
+    /// The contents of this file.
     File(PathBuf),
-    /// The text of stdin.
+    /// The contents of stdin.
     Stdin,
 }
 
 impl Given {
-    /// The value. With a `prompt`, a person types it in one line that is not shown.
+    /// Reads the value. With a `prompt`, the user types it on one line, without echo.
     fn value(self, prompt: Option<&str>, console: &mut Console) -> Result<Value, Stop> {
         match self {
             Self::Typed(value) => Ok(value),
@@ -69,7 +70,7 @@ impl Given {
                 Some(field) => asked(field, console).map(Value::String),
                 None => Ok(Value::String(console.read_all()?)),
             },
-            // The file is kept to the last byte: a program reads later what was put in.
+            // Keep the contents byte for byte, since a program reads them back later.
             Self::File(path) => match fs::read_to_string(&path) {
                 Ok(text) => Ok(Value::String(text)),
                 Err(error) => {
@@ -81,7 +82,7 @@ impl Given {
     }
 }
 
-/// Asks a person for a secret of one line.
+/// Prompts for a single-line secret.
 fn asked(field: &str, console: &mut Console) -> Result<String, Stop> {
     let typed = console.secret(field)?.unwrap_or_default();
     if ["", "{"].contains(&typed.trim()) || typed.starts_with("-----BEGIN") {
@@ -125,22 +126,22 @@ pub(super) async fn set(args: SetArgs, client: &Client, console: &mut Console) -
     write(&request, client, console).await
 }
 
-/// Set fields of a document for a while.
+/// Set fields of a document as a trial.
 #[derive(Debug, Args)]
 pub struct TryArgs {
     /// The document
     #[arg(add = paths())]
     path: String,
-    /// What to set, as `set` takes it
+    /// The fields to set, as for `set`
     #[arg(required_unless_present = "unset", value_name = "FIELD=VALUE", add = assignments())]
     fields: Vec<Assignment>,
-    /// A field to take away; may be given several times
+    /// A field to remove; may be repeated
     #[arg(long, value_name = "FIELD", add = fields())]
     unset: Vec<String>,
     /// The values are secrets, as with `set`
     #[arg(long)]
     secret: bool,
-    /// How long the change holds unless it is confirmed, at most a day
+    /// How long the trial lasts unless it is confirmed, at most a day
     #[arg(long = "for", value_name = "SPAN", default_value = "60s")]
     lasts: Span,
     #[command(flatten)]
@@ -163,7 +164,8 @@ pub(super) async fn try_out(args: TryArgs, client: &Client, console: &mut Consol
     };
     let outcome = written(&request, client, console).await?;
     if outcome.changed {
-        // A trial that cuts nodes off is not on all of them, and must not be lost without a word.
+        // Print this before checking the wait: a trial that cuts nodes off fails the wait, and the
+        // user must still learn that it will be reverted.
         console.say(format_args!(
             "all nodes go back by themselves in {lasts}, unless: peerage settings confirm {path}"
         ));
@@ -171,7 +173,7 @@ pub(super) async fn try_out(args: TryArgs, client: &Client, console: &mut Consol
     reached(&outcome.path, &outcome.wait)
 }
 
-/// Make what is tried in a document stay.
+/// Keep the trial changes of a document.
 #[derive(Debug, Args)]
 pub struct ConfirmArgs {
     /// The document
@@ -187,7 +189,7 @@ pub(super) async fn confirm(args: ConfirmArgs, client: &Client, console: &mut Co
         .await
 }
 
-/// The values that are given to fields, read from where they are.
+/// Reads the value of each assignment from its argument, file or stdin.
 pub(crate) async fn given(
     path: &str,
     fields: Vec<Assignment>,
@@ -216,9 +218,10 @@ pub(crate) async fn given(
     Ok(set)
 }
 
-/// The fields of a document that are secrets: by its section, or since they were set as secrets.
+/// Returns the secret fields of a document: those that its section defines as secret, and those
+/// already stored encrypted.
 async fn secret_fields(path: &str, client: &Client) -> BTreeSet<String> {
-    // Most documents are of no section, and most fields are no secrets.
+    // Errors are ignored: most documents are in no section, and most fields are not secret.
     let sections = client.call(&ListSections { section: path.to_owned() }).await;
     let sections = sections.unwrap_or_default();
     let types = sections.iter().flat_map(|section| &section.types).flat_map(|one| &one.fields);
@@ -233,8 +236,8 @@ async fn secret_fields(path: &str, client: &Client) -> BTreeSet<String> {
     of_section.chain(sealed.map(|(field, _)| field)).collect()
 }
 
-/// Warns of a secret that was typed as an argument: other users of the host see it while the command runs, and
-/// the shell keeps it.
+/// Warns about a secret passed as an argument: other users can see it while the command runs, and
+/// it stays in the shell history.
 fn warn_of_secret(field: &str, console: &mut Console) {
     console.warn(format_args!(
         "{field} is a secret, and it stands in your shell's history now: better set it by \
@@ -242,19 +245,19 @@ fn warn_of_secret(field: &str, console: &mut Console) {
     ));
 }
 
-/// Take fields of a document away, or the whole document.
+/// Remove fields of a document, or the whole document.
 #[derive(Debug, Args)]
 pub struct UnsetArgs {
     /// The document
     #[arg(add = paths())]
     path: String,
-    /// The fields; without any, the whole document
+    /// The fields; if omitted, the whole document
     #[arg(value_name = "FIELD", add = fields())]
     fields: Vec<String>,
-    /// Also remove the documents that refer to it; without this it stays where there are any
+    /// Also remove the documents that refer to it; otherwise a referenced document is not removed
     #[arg(long, conflicts_with = "fields")]
     force: bool,
-    /// Only if the document still has this ETag, as `get --json` tells it
+    /// Only if the document still has this ETag, as shown by `get --json`
     #[arg(long, value_name = "ETAG")]
     if_match: Option<String>,
     #[command(flatten)]
@@ -273,28 +276,28 @@ pub(super) async fn unset(args: UnsetArgs, client: &Client, console: &mut Consol
     write(&request, client, console).await
 }
 
-/// Make a document what it was after an earlier change, or take back what a node wrote.
+/// Revert a document to an earlier state, or revert the changes of a node.
 #[derive(Debug, Args)]
 pub struct RevertArgs {
     /// The document; with --by or --all: only the settings at or below this path
     #[arg(required_unless_present_any = ["by", "all"], add = paths())]
     path: Option<String>,
-    /// The stamp of that change, as `history` tells it
+    /// The stamp of the change to revert to, as listed by `history`
     #[arg(required_unless_present_any = ["by", "all"], conflicts_with_all = ["by", "all"])]
     stamp: Option<String>,
-    /// All settings, as they were at the time of --at
+    /// Roll back all settings to the time given by --at
     #[arg(long, requires = "at", conflicts_with = "by")]
     all: bool,
-    /// With --all: a span back (2h) or a time (2026-01-02T03:04:05Z)
+    /// With --all: a duration ago (2h) or a timestamp (2026-01-02T03:04:05Z)
     #[arg(long, value_name = "TIME", requires = "all")]
     at: Option<Since>,
-    /// What this node wrote: its name, its id, or the beginning of its id
+    /// Revert the changes of this node: its name, id or id prefix
     #[arg(long, value_name = "NODE", requires = "since", add = nodes())]
     by: Option<String>,
-    /// With --by: from when on, as a span back (2h), a time (2026-01-02T03:04:05Z), or ever
+    /// With --by: the start, as a duration ago (2h), a timestamp (2026-01-02T03:04:05Z), or ever
     #[arg(long, value_name = "TIME", requires = "by")]
     since: Option<Since>,
-    /// With --by or --all: only tell what would be taken back
+    /// With --by or --all: only show what would be reverted
     #[arg(long, conflicts_with = "stamp")]
     dry_run: bool,
     #[command(flatten)]
@@ -317,20 +320,20 @@ pub(super) async fn revert(args: RevertArgs, client: &Client, console: &mut Cons
     write(&request, client, console).await
 }
 
-/// Decide which edit of a conflict is to hold.
+/// Resolve a conflict.
 #[derive(Debug, Args)]
 pub struct SettleArgs {
     /// The document
     #[arg(add = paths())]
     path: String,
-    /// The field, as `conflicts` tells it
+    /// The field, as listed by `conflicts`
     #[arg(add = fields())]
     field: String,
-    /// What is to hold: mine, the edit that was written on this node; theirs, the one that was written on
-    /// another; or any other value, as `set` takes it
+    /// The value to keep: mine (the edit written on this node), theirs (the edit written on another
+    /// node), or any other value, as for `set`
     #[arg(long, value_name = "mine|theirs|VALUE", required_unless_present = "stamp")]
     take: Option<String>,
-    /// The edit with this stamp is to hold, as `conflicts --json` tells it
+    /// Keep the edit with this stamp, as listed by `conflicts --json`
     #[arg(long, value_name = "STAMP", conflicts_with = "take")]
     stamp: Option<String>,
     #[command(flatten)]
@@ -364,7 +367,7 @@ where
     reached(&outcome.path, &outcome.wait)
 }
 
-/// Writes, and tells what that did.
+/// Sends a write and prints its outcome.
 async fn written<O>(
     request: &O,
     client: &Client,
@@ -385,7 +388,7 @@ where
     Ok(outcome)
 }
 
-/// What a write did, for people.
+/// Describes the outcome of a write.
 pub(super) fn told(outcome: &WriteOutcome) -> String {
     let WriteOutcome { path, wait, .. } = outcome;
     match (outcome.changed, wait.of) {

@@ -1,4 +1,4 @@
-//! The port of http-01, webroots and DNS hooks.
+//! Tests of the http-01 port, webroots and DNS hooks.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpStream};

@@ -1,4 +1,4 @@
-//! The files of certificates.
+//! Tests of certificate deployment.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};

@@ -1,4 +1,4 @@
-//! The requests for certificates, asked over a socket as the agent asks them.
+//! Tests of the certificate requests, sent over a socket as the agent sends them.
 
 mod challenges;
 mod deploying;
@@ -13,7 +13,7 @@ use tokio::net::UnixListener;
 use super::Hands;
 use super::serving::Work;
 
-/// Hands with a folder of their own. They end with the runtime of the test.
+/// A helper with its own temporary directory. It stops with the test's runtime.
 struct Host {
     folder: TempDir,
     hands: Hands,
@@ -39,7 +39,7 @@ impl Host {
         self.folder.path().canonicalize().unwrap().join(name)
     }
 
-    /// `~/` in the text stands for the folder of the host.
+    /// Writes a file. `~/` in the text is replaced by the test directory.
     fn write(&self, name: &str, text: &str) {
         let path = self.path(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();

@@ -1,4 +1,4 @@
-//! Where the configuration lets the agent listen.
+//! Listen addresses for the mesh and the web UI.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
@@ -11,18 +11,17 @@ const PORT: u16 = 4747;
 /// Where the agent listens for other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Listen {
-    /// On all addresses: by one socket for IPv6 and IPv4, or for IPv4 alone where the host has no
-    /// IPv6.
+    /// All addresses, with one dual-stack socket. Falls back to IPv4 if the host has no IPv6.
     Default,
     /// On this address and no other.
     At(SocketAddr),
 }
 
 impl Listen {
-    /// How the default is written.
+    /// The default as written in the configuration.
     pub const DEFAULT: &str = "[::]:4747";
 
-    /// What to try to bind, in this order. `[::]` is meant for IPv4 too.
+    /// Returns the addresses to try to bind, in order. `[::]` also covers IPv4.
     pub fn candidates(self) -> Vec<SocketAddr> {
         match self {
             Self::Default => vec![
@@ -48,23 +47,23 @@ impl FromStr for Listen {
     }
 }
 
-/// Where the agent serves its pages.
+/// Where the agent serves the web UI.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WebListen {
-    /// Beside the mesh: at its address, on the next port.
+    /// The mesh address, on the next port.
     BesideMesh,
     /// On this TCP address.
     At(SocketAddr),
-    /// Nowhere.
+    /// The web UI is disabled.
     Off,
 }
 
 impl WebListen {
-    /// How the default is written.
+    /// The default as written in the configuration.
     pub const DEFAULT: &str = "auto";
 
-    /// The TCP address, beside a mesh that listens at `mesh`, and was to listen at `listen`. Where the
-    /// mesh may take any port, the pages may, too.
+    /// Returns the TCP address of the web UI, given the configured (`listen`) and bound (`mesh`)
+    /// addresses of the mesh. If the mesh uses an ephemeral port, so does the web UI.
     pub fn address(self, listen: Listen, mesh: SocketAddr) -> Option<SocketAddr> {
         match self {
             Self::Off => None,

@@ -1,4 +1,4 @@
-//! The table `[guests]`: where the engines are that are not to be looked for.
+//! The `[guests]` table, which overrides the discovery of engine sockets.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use figment::value::Value;
 use peerage_model::guests::Engine;
 
-/// What turns one engine off, or all.
+/// The value that disables one engine or all engines.
 const OFF: &str = "off";
 
-/// The place of each engine that is named; `None` for one that is off.
+/// Parses the socket path of each listed engine. `None` means that the engine is disabled.
 pub(super) fn read(value: Option<Value>) -> Result<BTreeMap<Engine, Option<PathBuf>>, String> {
     let place = |(name, value): (String, Value)| {
         let engine: Engine = name.parse()?;

@@ -13,13 +13,13 @@ use super::{
     ConfigError, Environment, FILE, FILE_VARIABLE, Flags, HANDS, KEYS, Listen, SOCKET, WebListen,
 };
 
-/// What the names of our environment variables begin with.
+/// Prefix of our environment variables.
 const ENVIRONMENT_PREFIX: &str = "PEERAGE_";
 
-/// What the layer of defaults is called.
+/// Source name of the defaults layer.
 pub(super) const DEFAULTS: &str = "default";
 
-/// Some values, and where they come from.
+/// A set of configuration values and the name of their source.
 #[derive(Debug)]
 pub(super) struct Layer {
     source: String,
@@ -56,8 +56,7 @@ pub(super) fn defaults() -> Layer {
     Layer { source: DEFAULTS.to_owned(), values }
 }
 
-/// The layer of the configuration file: of the named file, which must exist, or else of the usual
-/// one, which need not exist.
+/// Loads the configuration file. An explicitly named file must exist; the default file is optional.
 pub(super) fn file(named: Option<&Path>) -> Result<Option<Layer>, ConfigError> {
     match (read(named.unwrap_or(Path::new(FILE))), named) {
         (Err(ConfigError::Unreadable { source, .. }), None)
@@ -87,9 +86,8 @@ pub(super) fn read(path: &Path) -> Result<Layer, ConfigError> {
     }
 }
 
-/// The variables that begin with our prefix and name no key: they are another program's, or
-/// misspelt. An orchestrator sets such variables for a service that is called peerage
-/// (`PEERAGE_PORT_4747_UDP`).
+/// Returns the variables that have our prefix but match no key. They may be misspelt, or set by an
+/// orchestrator for a service called peerage (`PEERAGE_PORT_4747_UDP`).
 pub(super) fn strange(environment: &Environment) -> Vec<String> {
     let is_strange = |variable: &&String| {
         let key = variable.strip_prefix(ENVIRONMENT_PREFIX).map(str::to_ascii_lowercase);
@@ -98,8 +96,8 @@ pub(super) fn strange(environment: &Environment) -> Vec<String> {
     environment.keys().filter(is_strange).cloned().collect()
 }
 
-/// One layer for each variable, so that an error can name the variable. Empty variables and strange
-/// ones are left out.
+/// Returns one layer per variable, so that an error can name the variable. Skips empty and unknown
+/// variables.
 pub(super) fn environment(environment: &Environment) -> Result<Vec<Layer>, ConfigError> {
     let mut layers = Vec::new();
     for (variable, text) in environment {
@@ -133,7 +131,7 @@ pub(super) fn environment(environment: &Environment) -> Result<Vec<Layer>, Confi
     Ok(layers)
 }
 
-/// One layer for each flag that was given.
+/// Returns one layer per flag that was given.
 pub(super) fn flags(given: &Flags) -> Vec<Layer> {
     let path =
         |path: &Option<PathBuf>| path.as_ref().map(|path| path.to_string_lossy().into_owned());

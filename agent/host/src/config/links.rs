@@ -1,8 +1,8 @@
-//! The links of the configuration: `advertise`, a list in order, or `[[link]]`, tables that can say
-//! priorities and names.
+//! Configured links: either the ordered list `advertise`, or `[[link]]` tables with priorities and
+//! names.
 //!
-//! A file may use one of the two. What the environment or a flag advertises overrules either, as
-//! every later layer overrules an earlier one.
+//! A file may use only one of the two forms. `advertise` from the environment or a flag overrides
+//! both, because later layers win.
 
 use figment::Figment;
 use peerage_types::links::{Link, LinkError, Priority, in_order};
@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::{ConfigError, source_of};
 
-/// A `[[link]]` as it is written.
+/// A `[[link]]` table before validation.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawLink {
@@ -30,13 +30,13 @@ impl RawLink {
         Ok(Link { address: self.address.parse()?, priority, name: self.name })
     }
 
-    /// The link for people; none where it is wrong.
+    /// Formats the link for display. Returns `None` if it is invalid.
     pub(super) fn shown(self) -> Option<String> {
         self.link().ok().map(|link| link.to_string())
     }
 }
 
-/// The links, the best first, with the layer that they come from; none where no layer gives any.
+/// Returns the links, best first, and the name of their layer. Returns `None` if no layer sets any.
 pub(super) fn read(
     figment: &Figment,
     advertise: &[String],

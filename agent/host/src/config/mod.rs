@@ -1,9 +1,9 @@
-//! The configuration: defaults, then the file, then the environment, then the flags; the later
-//! layer wins, value by value.
+//! The agent's layered configuration: defaults, then the file, the environment and the flags. For
+//! each value, the last layer wins.
 //!
-//! It is parsed once into typed values. What is wrong is told with the key, the layer that it comes
-//! from and what is expected; a key of the file that does not exist is wrong too, since it is a
-//! misspelt one. An environment variable that names no key may be another program's: it is warned of.
+//! It is parsed once into typed values. Errors name the key, its layer and the expected value. An
+//! unknown key in the file is an error, since it is a typo. An unknown environment variable may
+//! belong to another program, so it only causes a warning.
 
 mod address;
 mod guests;
@@ -29,17 +29,17 @@ use tower_http::csrf::CsrfLayer;
 
 pub use address::{Listen, WebListen};
 
-/// The file that is read where no other is named. It need not exist.
+/// The default configuration file, which need not exist.
 pub const FILE: &str = "/etc/peerage/peerage.toml";
 
 /// The environment variable that names the configuration file.
 const FILE_VARIABLE: &str = "PEERAGE_CONFIG";
 
-/// The socket where no layer names another.
+/// The default path of the API socket.
 pub const SOCKET: &str = "/run/peerage/peerage.sock";
 
-/// The socket on which the agent asks for what only root can do. It lies where only root may write, so that it leads
-/// nowhere else.
+/// The default socket of the privileged helper. Only root can write to its directory, so it cannot
+/// be redirected.
 const HANDS: &str = "/run/peerage-hands.sock";
 
 /// All keys, in the order in which they are shown.
@@ -69,80 +69,81 @@ const KEYS: [&str; 23] = [
     "guests",
 ];
 
-/// The keys that are either true or false.
+/// The boolean keys.
 pub const FLAGS: [&str; 3] = ["replace", "web_metrics_open", "mirror_secrets"];
 
-/// How many strange variables a warning names.
+/// Maximum number of unknown environment variables named in a warning.
 const STRANGE_TOLD: usize = 8;
 
-/// What stands in for Join Information where the configuration is shown.
+/// The placeholder for Join Information when the configuration is displayed.
 const HIDDEN: &str = "(given, not shown)";
 
-/// The agent's configuration, valid.
+/// The agent's validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// The folder of the node's key and data.
+    /// The directory for the node's key and data.
     pub data_dir: PathBuf,
-    /// The socket that the command line talks to.
+    /// The API socket, which the CLI connects to.
     pub socket: PathBuf,
-    /// The UDP address that other nodes talk to.
+    /// The UDP listen address for other nodes.
     pub listen: Listen,
-    /// The addresses at which other nodes find this one, the best first, with the layer that gives
-    /// them; `None` where the agent finds them out itself.
+    /// The advertised addresses, most preferred first, with the layer that sets them; `None` if the
+    /// agent detects them.
     pub links: Option<(Vec<Link>, String)>,
-    /// What the node is to be called; `None` keeps the name that it has, or takes [`host_name`].
+    /// The node's name; `None` keeps its current name, or uses [`host_name`].
     pub name: Option<NodeName>,
-    /// How to join where the node is standalone.
+    /// The Join Information to use if the node is standalone.
     pub join: Option<JoinSource>,
-    /// Whether joining takes the name over from a member that is down.
+    /// Whether joining takes over the name of an offline member.
     pub replace: bool,
-    /// What to log, as `tracing-subscriber` filters it: `info`, `peerage=debug`.
+    /// The `tracing-subscriber` log filter, such as `info` or `peerage=debug`.
     pub log: String,
-    /// The group of this host that grants call `local:group`.
+    /// The host group that grants refer to as `local:group`.
     pub group: String,
-    /// Where the pages and the api are served over HTTPS.
+    /// The HTTPS settings of the web UI and API.
     pub web: WebConfig,
-    /// Where programs find the settings as files; `None` where they do not.
+    /// The file mirror of the settings; `None` if it is disabled.
     pub mirror: Option<MirrorConfig>,
-    /// The socket on which systemd gets secrets for units; `None` where it gets none.
+    /// The socket from which systemd loads credentials for units; `None` if it is disabled.
     pub credentials: Option<PathBuf>,
-    /// The socket on which the agent asks for what only root can do.
+    /// The socket of the privileged helper.
     pub hands: PathBuf,
-    /// With how many members this node keeps connections at most.
+    /// Maximum number of members that this node keeps connections to.
     pub connections: usize,
-    /// The sockets or folders of engines of guests; `None` for an engine that is off. The others are looked for.
+    /// The socket or directory of each guest engine; `None` disables the engine. Unlisted engines
+    /// are detected automatically.
     pub guests: BTreeMap<Engine, Option<PathBuf>>,
-    /// Each key with its value and its layer, for people.
+    /// Each key with its value and layer, for display.
     shown: Vec<Shown>,
-    /// The environment variables that begin as ours and name no key.
+    /// Environment variables with our prefix that match no key.
     strange: Vec<String>,
 }
 
-/// Where the pages and the api are served over HTTPS, and to whom.
+/// The HTTPS settings of the web UI and API.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WebConfig {
     /// The TCP address.
     pub listen: WebListen,
-    /// The files of a certificate and its key; `None` where the node makes its own.
+    /// The certificate and key files; `None` if the node generates its own.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// The origins that browsers see where a proxy changes the host name.
+    /// The origins that browsers see if a proxy changes the host name.
     pub trusted_origins: Vec<String>,
-    /// The proxies that may tell who their client is.
+    /// The proxies that are trusted to report the client's address.
     pub trusted_proxies: Vec<IpAddr>,
-    /// Whether everyone may read the metrics.
+    /// Whether the metrics can be read without authentication.
     pub metrics_open: bool,
 }
 
-/// Where programs of this host find the settings as files.
+/// The configuration of the mirror, which exposes the settings as files to local programs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MirrorConfig {
-    /// The folder, which holds nothing else.
+    /// The mirror directory, which must hold nothing else.
     pub folder: PathBuf,
-    /// Whether root finds secrets there, too.
+    /// Whether to include secrets, readable by root.
     pub secrets: bool,
 }
 
-/// Where the Join Information is.
+/// The source of the Join Information.
 #[derive(Clone, PartialEq, Eq)]
 pub enum JoinSource {
     /// The Join Information itself.
@@ -151,7 +152,7 @@ pub enum JoinSource {
     File(PathBuf),
 }
 
-/// Without the token, which is a secret.
+/// Omits the token, which is a secret.
 impl std::fmt::Debug for JoinSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -161,10 +162,10 @@ impl std::fmt::Debug for JoinSource {
     }
 }
 
-/// What the flags of `peerage agent` say.
+/// The command-line flags of `peerage agent`.
 #[derive(Debug, Clone, Default)]
 pub struct Flags {
-    /// The configuration file; it must exist then.
+    /// The configuration file, which must exist if given.
     pub config: Option<PathBuf>,
     /// As [`Config::data_dir`].
     pub data_dir: Option<PathBuf>,
@@ -180,24 +181,24 @@ pub struct Flags {
     pub join: Option<String>,
     /// As [`Config::join`].
     pub join_file: Option<PathBuf>,
-    /// As [`Config::replace`]; not given where it is false.
+    /// As [`Config::replace`]; false counts as not given.
     pub replace: bool,
     /// As [`WebConfig::listen`].
     pub web: Option<String>,
 }
 
-/// A value of the configuration, for people.
+/// A configuration value, for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shown {
     /// Its key.
     pub key: &'static str,
-    /// The value as text, a list as several; a secret is not shown.
+    /// The value as strings, one per list item. Secrets are hidden.
     pub value: Vec<String>,
-    /// Where it comes from.
+    /// The layer that sets the value.
     pub source: String,
 }
 
-/// Why there is no configuration.
+/// An error from loading the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
@@ -205,7 +206,7 @@ pub enum ConfigError {
     Unreadable {
         /// The file.
         file: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
     /// The file is not TOML.
@@ -216,15 +217,15 @@ pub enum ConfigError {
         /// What is wrong, and in which line.
         message: String,
     },
-    /// There is no such key.
+    /// The key is unknown.
     #[error("there is no key {key:?}, which {source_name} gives; there are: {}", KEYS.join(", "))]
     UnknownKey {
-        /// What was given.
+        /// The unknown key.
         key: String,
         /// The file.
         source_name: String,
     },
-    /// The value is not what the key takes.
+    /// The value is invalid for its key.
     #[error("{key} as given by {source_name} is wrong: {message}")]
     Invalid {
         /// The key.
@@ -234,33 +235,33 @@ pub enum ConfigError {
         /// What is wrong, and what is expected.
         message: String,
     },
-    /// Links are given in two ways by one layer.
+    /// One layer sets both `advertise` and `[[link]]`.
     #[error(
         "{0} gives both advertise and [[link]]: say it one way, and take the other away; [[link]] \
          can say priorities, advertise is in order"
     )]
     TwoLinkLists(String),
-    /// Only a file can say this.
+    /// Links with priorities can be set only in the file.
     #[error("{source_name} cannot give links with priorities: use {advertise}, best first")]
     OnlyInFile {
         /// The environment variable.
         source_name: String,
-        /// What to use.
+        /// The variable to use instead.
         advertise: String,
     },
-    /// Join Information is given twice.
+    /// Both `join` and `join_file` are set.
     #[error("both join (by {join}) and join_file (by {join_file}) are given: take one away")]
     TwoJoins {
-        /// The layer of one.
+        /// The layer that sets `join`.
         join: String,
-        /// The layer of the other.
+        /// The layer that sets `join_file`.
         join_file: String,
     },
 }
 
 impl ConfigError {
-    /// Whether the error stays until someone changes the configuration. A read error of a disk is
-    /// not final: the disk may answer the next time.
+    /// Returns whether the error persists until the configuration is changed. A disk read error may
+    /// be transient.
     pub fn is_final(&self) -> bool {
         use io::ErrorKind::{InvalidData, IsADirectory, NotADirectory, NotFound, PermissionDenied};
         match self {
@@ -273,14 +274,14 @@ impl ConfigError {
     }
 }
 
-/// The environment variables that are text, as `std::env::vars_os` has them.
+/// The environment variables from `std::env::vars_os` that are valid UTF-8.
 pub type Environment = BTreeMap<String, String>;
 
 impl Config {
-    /// Puts the layers together.
+    /// Merges and validates the layers.
     ///
     /// # Errors
-    /// [`ConfigError`]: the first thing that is wrong.
+    /// The first [`ConfigError`] found.
     pub fn load(flags: &Flags, environment: &Environment) -> Result<Self, ConfigError> {
         let mut figment = Figment::from(layers::defaults());
         let named = flags.config.clone().or_else(|| named_file(environment).map(Into::into));
@@ -381,8 +382,8 @@ impl Config {
         })
     }
 
-    /// The message after a running agent has read its configuration anew: it takes over the log's
-    /// level at once, and everything else at its next start.
+    /// Returns the log message for a reload from `self` to `new`. Only the log level applies
+    /// immediately; other changes need a restart.
     pub fn told_of(&self, new: &Self) -> String {
         let value = |config: &Self, key: &str| {
             config.shown.iter().find(|shown| shown.key == key).map(|shown| shown.value.clone())
@@ -409,7 +410,8 @@ impl Config {
         }
     }
 
-    /// What is said about environment variables that begin as ours and name no key, if there are any.
+    /// Returns a warning about environment variables with our prefix that match no key, if there
+    /// are any.
     pub fn warning(&self) -> Option<String> {
         let (named, more) = self.strange.split_at(self.strange.len().min(STRANGE_TOLD));
         let first = named.first()?;
@@ -422,27 +424,28 @@ impl Config {
         ))
     }
 
-    /// Each key with its value and its source, in a fixed order.
+    /// Returns each key with its value and source, in a fixed order.
     pub fn shown(&self) -> &[Shown] {
         &self.shown
     }
 }
 
-/// The host's name up to its first dot, as it is now. It may be no valid name of a node.
+/// Returns the current host name up to its first dot. It may not be a valid node name.
 pub fn host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     short_name(&name).to_owned()
 }
 
-/// The first label of a host's name: `web1` of `web1.example.org`. An address is no name of labels,
-/// and stays whole.
+/// Returns the first label of a host name: `web1` for `web1.example.org`. An IP address is returned
+/// unchanged.
 fn short_name(name: &str) -> &str {
     let is_address = name.parse::<IpAddr>().is_ok();
     if is_address { name } else { name.split('.').next().unwrap_or_default() }
 }
 
-/// The socket that a client talks to: what the flag says, else the environment, else the file as
-/// far as it can be read (it may hold Join Information and be closed to most), else [`SOCKET`].
+/// Returns the socket that a client connects to: from the flag, the environment, the file, or else
+/// [`SOCKET`]. An unreadable file is skipped, since it may be restricted to protect Join
+/// Information.
 pub fn client_socket(flag: Option<PathBuf>, environment: &Environment) -> PathBuf {
     let variable = || environment.get("PEERAGE_SOCKET").filter(|path| !path.is_empty());
     let in_file = || {
@@ -455,12 +458,12 @@ pub fn client_socket(flag: Option<PathBuf>, environment: &Environment) -> PathBu
         .unwrap_or_else(|| PathBuf::from(SOCKET))
 }
 
-/// The file that the environment names. An empty variable says nothing.
+/// Returns the configuration file named by the environment. An empty variable counts as unset.
 fn named_file(environment: &Environment) -> Option<&String> {
     environment.get(FILE_VARIABLE).filter(|path| !path.is_empty())
 }
 
-/// The values as the layers give them.
+/// The merged values, before validation.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Raw {
@@ -492,14 +495,14 @@ struct Raw {
     connections: Value,
 }
 
-/// Reads the number of kept connections, which the environment gives as a text.
+/// Parses the connection limit, which is a string if it comes from the environment.
 fn connections(value: &Value) -> Result<usize, String> {
     let number = value.as_str().map_or(value.deserialize().ok(), |text| text.parse().ok());
     let fits = |number: &usize| (KEPT_MIN..=KEPT_MAX).contains(number);
     number.filter(fits).ok_or_else(|| format!("give a number from {KEPT_MIN} to {KEPT_MAX}"))
 }
 
-/// Whether a text is the origin of a page: a scheme, a host, and a port where it has one.
+/// Returns whether `text` is a web origin: a scheme, a host and an optional port.
 fn is_origin(text: &str) -> bool {
     !text.contains('*') && CsrfLayer::new().add_trusted_origin(text).is_ok()
 }

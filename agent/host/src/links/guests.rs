@@ -1,9 +1,9 @@
-//! Which interfaces are bridges of this host's guests (rtnetlink(7), RTM_GETLINK).
+//! Detects guest-only bridges (rtnetlink(7), RTM_GETLINK).
 //!
-//! A bridge that carries no cable of the host, only the ends of guests' cables or nothing, leads to
-//! no other host, whatever it is called; many hosts have the same addresses there. The kernel tells
-//! of each interface what kind it is and which bridge it belongs to. An interface that the kernel
-//! does not describe counts as no bridge, and its address keeps its usual rank.
+//! A bridge with no ports, or with only veth and tun ports, does not lead to other hosts regardless
+//! of its name, and many hosts use the same addresses on such bridges. The kernel reports each
+//! interface's kind and master. An interface that it does not describe is treated as a non-bridge,
+//! so its address keeps the usual rank.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,16 +15,16 @@ use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, sendto, socket_with,
 };
 
-/// The kernel answers at once; this bound is for a kernel that never answers.
+/// Timeout for a netlink response. The kernel normally responds immediately.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// More than the kernel puts into one answer (`NLMSG_GOODSIZE` is a page, or 8 KiB).
+/// Receive buffer size. Exceeds one netlink response (`NLMSG_GOODSIZE` is a page, or 8 KiB).
 const ANSWER_BYTES: usize = 64 * 1024;
 
-/// How many answers are read: some thousand interfaces.
+/// Maximum number of responses to read, enough for several thousand interfaces.
 const ANSWERS_MAX: usize = 1024;
 
-/// Messages (`linux/netlink.h`, `linux/rtnetlink.h`).
+/// Netlink message constants (`linux/netlink.h`, `linux/rtnetlink.h`).
 const HEADER_LEN: usize = 16;
 const NLMSG_ERROR: u16 = 2;
 const NLMSG_DONE: u16 = 3;
@@ -32,7 +32,7 @@ const RTM_NEWLINK: u16 = 16;
 const RTM_GETLINK: u16 = 18;
 const REQUEST_DUMP: u16 = 0x301;
 
-/// What an answer says of an interface (`linux/if_link.h`).
+/// Layout and attributes of an interface message (`linux/if_link.h`).
 const INTERFACE_LEN: usize = 16;
 const IFLA_MASTER: u16 = 10;
 const IFLA_LINKINFO: u16 = 18;
@@ -41,23 +41,23 @@ const IFLA_INFO_KIND: u16 = 1;
 /// The mask of an attribute's type: the two highest bits are flags and not part of the type.
 const ATTRIBUTE_TYPE: u16 = 0x3fff;
 
-/// The kinds of interfaces that end in a guest: a container's cable, a virtual machine's.
+/// Interface kinds that connect to a guest: veth for containers, tun for virtual machines.
 const OF_GUESTS: [&[u8]; 2] = [b"veth", b"tun"];
 
-/// An interface as the kernel tells of it.
+/// An interface as reported by the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Interface {
     index: u32,
     /// The bridge or bond that it belongs to.
     master: Option<u32>,
-    /// What it is; none for a card.
+    /// The link kind. `None` for a physical NIC.
     kind: Option<Vec<u8>>,
 }
 
-/// The numbers of the bridges that carry guests of this host and nothing else.
+/// Returns the interface indexes of the guest-only bridges.
 ///
 /// # Errors
-/// What the kernel says.
+/// The netlink request failed.
 pub(super) fn guest_bridges() -> io::Result<BTreeSet<u32>> {
     let flags = SocketFlags::CLOEXEC;
     let socket = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, None)?;
@@ -66,8 +66,7 @@ pub(super) fn guest_bridges() -> io::Result<BTreeSet<u32>> {
     request.extend(((HEADER_LEN + INTERFACE_LEN) as u32).to_ne_bytes());
     request.extend(RTM_GETLINK.to_ne_bytes());
     request.extend(REQUEST_DUMP.to_ne_bytes());
-    // The rest is zero: our number of the request, the kernel's number of this socket, and the
-    // choice of interfaces, which is all of them.
+    // The rest is zero: the sequence number, the port id, and the filter (all interfaces).
     request.resize(HEADER_LEN + INTERFACE_LEN, 0);
     sendto(&socket, &request, SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
     let mut answer = vec![0; ANSWER_BYTES];
@@ -91,7 +90,7 @@ fn of_guests(found: &[Interface]) -> BTreeSet<u32> {
     found.iter().filter(is_bridge).filter(inner).map(|bridge| bridge.index).collect()
 }
 
-/// Reads one answer; tells whether it was the last.
+/// Parses one response into `found`. Returns whether it was the last.
 fn read(mut answer: &[u8], found: &mut Vec<Interface>) -> io::Result<bool> {
     while let Some((header, _)) = answer.split_first_chunk::<HEADER_LEN>() {
         let length = u32::from_ne_bytes([header[0], header[1], header[2], header[3]]) as usize;
@@ -111,7 +110,7 @@ fn interface(message: &[u8]) -> Option<Interface> {
     let (fixed, attributes) = message.split_first_chunk::<INTERFACE_LEN>()?;
     let number = |bytes: &[u8]| Some(u32::from_ne_bytes(bytes.try_into().ok()?));
     let info = attribute(attributes, IFLA_LINKINFO).unwrap_or_default();
-    // Texts end with a zero.
+    // Strings are NUL-terminated.
     let text = |bytes: &[u8]| bytes.split(|byte| *byte == 0).next().map(<[u8]>::to_vec);
     Some(Interface {
         index: number(&fixed[4..8])?,
@@ -120,8 +119,8 @@ fn interface(message: &[u8]) -> Option<Interface> {
     })
 }
 
-/// The content of the first attribute of the wanted type in a row of attributes. Each attribute is
-/// its length, its type and its content.
+/// Returns the payload of the first attribute of type `wanted`. Attributes are encoded as length,
+/// type, payload.
 fn attribute(mut row: &[u8], wanted: u16) -> Option<&[u8]> {
     loop {
         let (header, _) = row.split_first_chunk::<4>()?;
@@ -134,7 +133,7 @@ fn attribute(mut row: &[u8], wanted: u16) -> Option<&[u8]> {
     }
 }
 
-/// The offset at which the next attribute or message begins.
+/// Rounds `length` up to the 4-byte netlink alignment.
 fn aligned(length: usize) -> usize {
     length.next_multiple_of(4)
 }

@@ -1,11 +1,10 @@
-//! The addresses of this host's interfaces, in the order in which other hosts should try them.
+//! This host's interface addresses, in the order in which other hosts should try them.
 //!
-//! Addresses of private networks go before global ones: the hosts of a Data Center stand close to
-//! each other, and traffic that leaves the site passes firewalls and costs money. Then come
-//! addresses behind something: tunnels, shared address space (RFC 6598), and IPv6 addresses that
-//! will soon go (RFC 4941). Last are bridges that carry guests of this host alone. Within one rank
-//! IPv4 goes first, then the interface that the host has had for longer. A peer that cannot reach
-//! the private network loses a fraction of a second at its first dial.
+//! Private addresses come before global ones: the hosts of a cluster are usually close together,
+//! and traffic that leaves the site crosses firewalls and costs money. Next come tunnels, shared
+//! address space (RFC 6598), and temporary or deprecated IPv6 addresses (RFC 4941). Guest-only
+//! bridges come last. Within a rank, IPv4 comes first, then the older interface. A peer that cannot
+//! reach the private network loses a fraction of a second on its first dial.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -17,8 +16,8 @@ use peerage_types::links::{ADDRESSES_MAX, is_reserved};
 
 use super::guests::guest_bridges;
 
-/// What the names of interfaces begin with that carry guests of this host and no other hosts: many
-/// hosts have the same addresses there.
+/// Name prefixes of interfaces that serve only local guests. Many hosts use the same addresses on
+/// them.
 const INNER: [&str; 14] = [
     "docker",
     "virbr",
@@ -36,13 +35,13 @@ const INNER: [&str; 14] = [
     "tunl",
 ];
 
-/// What Docker calls a bridge: this, and so many hexadecimal digits.
+/// Name pattern of Docker bridges: the prefix and the number of hex digits.
 const DOCKER_BRIDGE: (&str, usize) = ("br-", 12);
 
-/// The table in which Linux gives the marks of each IPv6 address.
+/// The file in which Linux lists the flags of each IPv6 address.
 const IPV6_TABLE: &str = "/proc/net/if_inet6";
 
-/// The marks of an IPv6 address in that table (`linux/if_addr.h`).
+/// IPv6 address flags (`linux/if_addr.h`).
 const TEMPORARY: u8 = 0x01;
 const DUPLICATE: u8 = 0x08;
 const DEPRECATED: u8 = 0x20;
@@ -55,44 +54,43 @@ pub struct HostAddress {
     pub ip: IpAddr,
     /// The name of its interface.
     pub interface: String,
-    /// The interface's number: the higher, the later it came.
+    /// The interface index. Newer interfaces have higher indexes.
     index: u32,
-    /// Whether it leads to one other host only, as a tunnel does.
+    /// Whether the interface is point-to-point.
     tunnel: bool,
-    /// Whether it is a bridge that carries guests of this host and no cable.
+    /// Whether the interface is a guest-only bridge.
     of_guests: bool,
-    /// The marks of [`IPV6_TABLE`].
+    /// The address flags from [`IPV6_TABLE`].
     marks: u8,
-    /// Whether the interface is switched on and its cable leads somewhere.
+    /// Whether the interface is up and has a carrier.
     is_up: bool,
 }
 
-/// The addresses of this host that other hosts may reach, the best first, at most
-/// [`ADDRESSES_MAX`]. None where the host has only its loopback.
+/// Returns at most [`ADDRESSES_MAX`] addresses that other hosts may reach, best first. Empty if the
+/// host has only loopback.
 pub fn host_addresses() -> Vec<HostAddress> {
     let marks = marks(&fs::read_to_string(IPV6_TABLE).unwrap_or_default());
     in_order(found(&marks).unwrap_or_default().into_iter())
 }
 
-/// The source addresses of this host's default routes, IPv4 first. Empty where the host has no such
-/// route. Nothing is sent.
+/// Returns the source addresses of this host's default routes, IPv4 first. Empty if there is no
+/// default route. Sends no packets.
 pub fn default_route_addresses() -> Vec<IpAddr> {
     let own = |any: IpAddr, far: SocketAddr| -> io::Result<IpAddr> {
         let socket = UdpSocket::bind((any, 0))?;
         socket.connect(far)?;
         Ok(socket.local_addr()?.ip())
     };
-    // Addresses for documentation (RFC 5737, RFC 3849), to which no other route leads.
+    // Documentation addresses (RFC 5737, RFC 3849), which only the default route matches.
     let v4 = own(Ipv4Addr::UNSPECIFIED.into(), (Ipv4Addr::new(203, 0, 113, 1), 9).into());
     let far = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0xffff, 0, 0, 0, 1);
     let v6 = own(Ipv6Addr::UNSPECIFIED.into(), (far, 9).into());
     [v4, v6].into_iter().flatten().filter(|ip| !ip.is_loopback()).collect()
 }
 
-/// The state of this host's cards that have an address at which other hosts may reach it.
+/// Returns the link state of the interfaces that have an externally reachable address.
 pub fn host_network() -> Network {
-    // The marks of addresses are left out here: with them, a card without a cable might have no
-    // usable address.
+    // Ignore address flags: otherwise a NIC without a carrier might have no usable address.
     let Ok(found) = found(&BTreeMap::new()) else { return Network::Unknown };
     network(found)
 }
@@ -155,7 +153,7 @@ fn is_inner(interface: &str) -> bool {
         || interface.strip_prefix(start).is_some_and(hex)
 }
 
-/// 0 is the best.
+/// Returns the preference rank of an address. Lower is better.
 fn rank(address: &HostAddress) -> u8 {
     let shared = |ip: Ipv4Addr| ip.octets()[0] == 100 && ip.octets()[1] & 0xc0 == 64;
     match address.ip {
@@ -169,8 +167,8 @@ fn rank(address: &HostAddress) -> u8 {
     }
 }
 
-/// Reads the table: address, interface, prefix, scope, marks, name, all but the last in
-/// hexadecimal. A line that does not read is left out.
+/// Parses the IPv6 flags from the table. The columns are address, interface, prefix, scope, flags
+/// and name; all but the last are hexadecimal. Malformed lines are skipped.
 fn marks(table: &str) -> BTreeMap<IpAddr, u8> {
     let line = |line: &str| {
         let mut words = line.split_ascii_whitespace();
@@ -241,8 +239,7 @@ mod tests {
         assert_eq!(ordered(found), ["10.0.0.7", "10.0.0.8"]);
     }
 
-    /// A host once told the others only the addresses of its twenty bridges: the address of the
-    /// network came last and was cut off.
+    /// Twenty guest bridges must not push the real network address out of the truncated list.
     #[test]
     fn bridges_of_guests_stand_last_by_their_kind_whatever_they_are_called() {
         let bridge = |n: u32| HostAddress {

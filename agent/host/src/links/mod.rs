@@ -1,9 +1,8 @@
-//! This node's own links: the addresses at which the others find it.
+//! This node's links: the addresses that it advertises to other nodes.
 //!
-//! Three sources can name the links, and the first that does so wins: the operator, who sets them
-//! while the agent runs (`peerage links set`), which is kept on disk; the configuration; and the
-//! host itself, whose addresses are followed as they come and go. A change is told to the others at
-//! once, but a host whose addresses change all the time is told of ever more rarely
+//! The sources, in order of precedence: links set at runtime (`peerage links set`), which are
+//! persisted; the configuration; and the host's interface addresses, which are tracked as they
+//! change. A change is advertised immediately, with backoff if the addresses keep flapping
 //! ([`Steadiness`]).
 
 mod guests;
@@ -32,28 +31,27 @@ pub use names::warn_of_names;
 
 use netlink::AddressChanges;
 
-/// The name under which the store keeps the links that were set.
+/// Store metadata key for the links that were set at runtime.
 pub const META_LINKS: &str = "links";
 
-/// How long the host's addresses are left alone after the kernel told of a change, since one change
-/// often comes with others.
+/// Debounce delay after the kernel reports an address change, since changes often come in bursts.
 const SETTLE: Duration = Duration::from_millis(200);
 
-/// How often the host's addresses are read when the kernel does not tell of changes.
+/// Polling interval for the host's addresses if kernel notifications are unavailable.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// How many may wait for the links to be changed.
+/// Maximum number of queued commands.
 const ORDERS_MAX: usize = 8;
 
-/// Looks at this host's network. A simulation says what there is to see.
+/// A function that returns the state of this host's network. Simulations substitute their own.
 pub type NetworkLook = fn() -> Network;
 
-/// The source that says where this node is reached.
+/// The source of this node's links.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
-    /// The operator, while the agent ran.
+    /// Set by the operator at runtime.
     Set,
-    /// This layer of the configuration.
+    /// The named configuration layer.
     Configured(String),
     /// The host's interfaces.
     Interfaces,
@@ -61,51 +59,51 @@ pub enum Origin {
     Listen,
 }
 
-/// Where this node is reached.
+/// The links that this node advertises.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnLinks {
     /// The source of these links.
     pub origin: Origin,
-    /// The best first; never empty.
+    /// The links, best first. Never empty.
     pub links: Vec<OwnLink>,
-    /// The layer of the configuration that says something else, and is overruled.
+    /// The configuration layer whose links are overridden, if any.
     pub overruled: Option<String>,
-    /// Until when these links are tried, in milliseconds since 1970; `None` where they stay.
+    /// End of the trial of these links, in Unix milliseconds. `None` if they are permanent.
     pub tried_until_ms: Option<u64>,
 }
 
 /// One of the addresses at which this node is reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnLink {
-    /// Where.
+    /// The advertised address.
     pub address: Address,
-    /// How much it is preferred.
+    /// The link's priority.
     pub priority: Priority,
-    /// What its operator calls it.
+    /// An optional name, given by the operator.
     pub name: Option<String>,
     /// The interface that has the address; none behind NAT, and none for a name.
     pub interface: Option<String>,
 }
 
 impl OwnLinks {
-    /// The addresses, the best first.
+    /// Returns the addresses, best first.
     pub fn addresses(&self) -> Vec<Address> {
         self.links.iter().map(|link| link.address.clone()).collect()
     }
 }
 
-/// What the configuration says, and what was set before.
+/// The startup inputs from which the links are determined.
 #[derive(Debug, Clone)]
 pub struct Wishes {
     /// The links of the configuration, in order, with their layer.
     pub configured: Option<(Vec<Link>, String)>,
-    /// What the store holds under [`META_LINKS`].
+    /// The stored value of [`META_LINKS`].
     pub kept: Option<Vec<u8>>,
     /// Where the agent listens.
     pub bound: SocketAddr,
 }
 
-/// Links that are tried. The disk still has those before, so that a restart goes back to them.
+/// Unconfirmed links. They are not persisted, so a restart reverts to the previous links.
 #[derive(Debug)]
 struct Trial {
     ends: Instant,
@@ -113,7 +111,7 @@ struct Trial {
     before: Option<Vec<Link>>,
 }
 
-/// The wishes, read.
+/// The parsed form of [`Wishes`].
 #[derive(Debug)]
 struct Sources {
     set: Option<Vec<Link>>,
@@ -145,7 +143,7 @@ impl Sources {
         self.set.is_none() && self.configured.is_none() && self.bound.ip().is_unspecified()
     }
 
-    /// Where this node is reached, on a host that has these addresses now.
+    /// Returns this node's links, given the host's current addresses.
     fn resolved(&self, host: &[HostAddress]) -> OwnLinks {
         let port = self.bound.port();
         let interface = |address: &Address| {
@@ -211,26 +209,26 @@ impl Sources {
 }
 
 enum Order {
-    /// Sets these links, or with `None` goes back to the configuration or the host.
+    /// Sets the links. `None` reverts to the configuration or the host's addresses.
     Take(Option<Vec<Link>>, oneshot::Sender<Result<(), StoreError>>),
-    /// Sets these links for so long, unless they are confirmed.
+    /// Sets the links for the given duration, then reverts unless they are confirmed.
     Try(Vec<Link>, Duration, oneshot::Sender<Result<(), StoreError>>),
-    /// Has the links that are tried stay, if there are any.
+    /// Makes the links on trial permanent, if there are any.
     Confirm(oneshot::Sender<Result<bool, StoreError>>),
 }
 
 /// Why the links were not changed.
 #[derive(Debug, thiserror::Error)]
 pub enum LinksError {
-    /// The links could not be kept on disk.
+    /// The links could not be persisted.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The agent stops.
+    /// The agent is shutting down.
     #[error("the agent stops")]
     Stopping,
 }
 
-/// A handle of the task that owns the links; clones share it.
+/// A cloneable handle to the task that owns the links.
 #[derive(Debug, Clone)]
 pub struct LinksHandle {
     orders: mpsc::Sender<Order>,
@@ -269,38 +267,38 @@ impl LinksHandle {
         Self { orders, own: own_seen, addresses: addresses_seen }
     }
 
-    /// Where this node is reached now.
+    /// Returns this node's current links.
     pub fn own(&self) -> OwnLinks {
         self.own.borrow().clone()
     }
 
-    /// This node's addresses, the best first, to read and to watch.
+    /// Returns a watch channel of this node's addresses, best first.
     pub fn addresses(&self) -> watch::Receiver<Vec<Address>> {
         self.addresses.clone()
     }
 
-    /// Makes these the links, over restarts too; without any, goes back to the configuration or
-    /// the host. `links` are checked and in order ([`peerage_types::links::in_order`]).
+    /// Sets and persists the links. `None` reverts to the configuration or the host's addresses.
+    /// `links` must be validated and sorted ([`peerage_types::links::in_order`]).
     ///
     /// # Errors
-    /// [`LinksError`]; the links are what they were.
+    /// [`LinksError`]; the links are unchanged.
     pub async fn take(&self, links: Option<Vec<Link>>) -> Result<(), LinksError> {
         self.order(|answer| Order::Take(links, answer)).await
     }
 
-    /// As [`take`](Self::take), for so long: then these links give way to those before, unless they are taken
-    /// for good by then.
+    /// Like [`take`](Self::take), but reverts to the previous links after `lasts` unless they are
+    /// confirmed.
     ///
     /// # Errors
-    /// [`LinksError`]; the links are what they were.
+    /// [`LinksError`]; the links are unchanged.
     pub async fn try_out(&self, links: Vec<Link>, lasts: Duration) -> Result<(), LinksError> {
         self.order(|answer| Order::Try(links, lasts, answer)).await
     }
 
-    /// Has the links that are tried stay. Answers with whether there are any.
+    /// Makes the links on trial permanent. Returns `false` if there is no trial.
     ///
     /// # Errors
-    /// [`LinksError`]; they are still tried.
+    /// [`LinksError`]; the trial continues.
     pub async fn confirm(&self) -> Result<bool, LinksError> {
         self.order(Order::Confirm).await
     }
@@ -328,7 +326,7 @@ struct Task {
 impl Task {
     async fn run(mut self, mut orders: mpsc::Receiver<Order>) {
         let mut host = HostChanges::Unasked;
-        // When the host's addresses are read next; `None` without a reason to read them.
+        // When to read the host's addresses next, if at all.
         let mut due: Option<Instant> = None;
         loop {
             let follow = self.sources.follow_host();
@@ -395,7 +393,7 @@ impl Task {
         self.publish(links);
     }
 
-    /// Nobody has confirmed the links that were tried.
+    /// Restores the previous links after a trial has expired unconfirmed.
     fn go_back(&mut self) {
         let Some(trial) = self.trial.take() else { return };
         self.sources.set = trial.before;
@@ -407,13 +405,13 @@ impl Task {
         self.publish(links);
     }
 
-    /// Takes over the host's changed addresses, if it is time for it; else returns when it will be.
+    /// Publishes changed host addresses. If the backoff has not expired, returns when to retry.
     fn look(&mut self) -> Option<Instant> {
         let host = host_addresses();
         let links = self.sources.resolved(&host);
         let cut_off = links.links.iter().all(|link| link.address.is_loopback());
         if cut_off || links == *self.own.borrow() {
-            // A host without any address can tell nobody, and may come back as it was.
+            // A host without addresses cannot notify any peer, and the old addresses may come back.
             return None;
         }
         let now = self.clock.now().mono;
@@ -450,7 +448,7 @@ async fn until(due: Option<Instant>) {
     }
 }
 
-/// The news of changed addresses: from the kernel, or by the clock where the kernel does not tell.
+/// Detects address changes through netlink, or by polling if netlink is unavailable.
 enum HostChanges {
     /// The task has not followed the host's addresses yet.
     Unasked,

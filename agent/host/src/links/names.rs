@@ -1,4 +1,4 @@
-//! The names among this node's own addresses.
+//! Checks that this node's advertised DNS names resolve.
 
 use std::collections::BTreeSet;
 
@@ -7,9 +7,8 @@ use peerage_types::address::Address;
 use tokio::sync::watch;
 use tracing::warn;
 
-/// Warns of each name among this node's own addresses that does not resolve on this host, at the
-/// start and whenever the addresses change. The name may resolve on other hosts, so it is told to
-/// them all the same.
+/// Warns about each advertised name that does not resolve on this host, at startup and whenever the
+/// addresses change. The name is still advertised, since it may resolve on other hosts.
 pub async fn warn_of_names(names: Resolver, mut addresses: watch::Receiver<Vec<Address>>) {
     let mut known = BTreeSet::new();
     loop {

@@ -1,10 +1,10 @@
-//! Detours: made-up addresses that lead through another member.
+//! Relay paths: synthetic addresses that lead through another member.
 //!
-//! Two nodes that cannot reach each other still talk QUIC end to end. Beside real addresses, the
-//! socket under the endpoint knows a made-up address for each pair (peer, member in between). It
-//! hands the packets that QUIC sends to such an address to the member in between. It hands the
-//! packets that this member has carried to QUIC, as if they came from the address. So the member in
-//! between can read nothing, and all that works over a connection works over a detour.
+//! Two nodes that cannot reach each other directly still run QUIC end to end. The socket under the
+//! endpoint assigns a synthetic address to each (peer, relay) pair. Packets that QUIC sends to such
+//! an address go to the relay, and relayed packets are passed to QUIC as if they came from that
+//! address. The relay therefore cannot read the traffic, and a relayed connection works like any
+//! other.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -26,26 +26,25 @@ use tokio::time::Instant;
 
 use crate::wire::endpoint::IDLE_TIMEOUT;
 
-/// Detours that are known at once. One that was not used for [`IDLE_TIMEOUT`] makes room.
+/// Maximum number of relay paths. One that has been unused for [`IDLE_TIMEOUT`] can be evicted.
 const DETOURS_MAX: usize = 4096;
 
-/// Packets that wait to be handed to members in between, and to QUIC. More are dropped, as by any
-/// network that is too slow.
+/// Capacity of the inbound and outbound packet queues. Excess packets are dropped, as on a
+/// congested network.
 const PACKETS_MAX: usize = 512;
 
-/// The made-up addresses are of 240.0.0.0/8, which is reserved and routed nowhere (RFC 1112,
-/// section 4), and which no link may have ([`peerage_types::links::is_reserved`]). QUIC wants some
-/// port.
+/// Synthetic addresses are in 240.0.0.0/8, which is reserved and unroutable (RFC 1112, section 4)
+/// and not allowed for links ([`peerage_types::links::is_reserved`]). The port is arbitrary.
 const PREFIX: u8 = 240;
 const PORT: u16 = 1;
 
-/// One way through another member.
+/// A path to a peer through another member.
 pub(crate) struct Detour {
     pub(crate) peer: NodeId,
     pub(crate) through: NodeId,
-    /// The made-up address, as QUIC knows it.
+    /// The synthetic address that QUIC sees.
     pub(crate) address: SocketAddr,
-    /// Notified when the member in between says that it cannot carry packets to the peer.
+    /// Notified when the relay reports that it cannot reach the peer.
     pub(crate) refused: Notify,
     used: Mutex<Instant>,
 }
@@ -66,15 +65,15 @@ impl fmt::Debug for Detour {
     }
 }
 
-/// A packet that is to be carried.
+/// A packet to be sent through a relay.
 pub(crate) struct Packet {
     pub(crate) detour: Arc<Detour>,
     pub(crate) bytes: Bytes,
 }
 
-/// The detours of a node.
+/// The relay paths of this node.
 pub(crate) struct Detours {
-    /// Whether QUIC wants IPv4 addresses in the form that sockets of both families use.
+    /// Whether the socket is IPv6, so that QUIC expects IPv4-mapped addresses.
     mapped: bool,
     table: Mutex<Table>,
     inbound: mpsc::Sender<(SocketAddr, Bytes)>,
@@ -82,14 +81,15 @@ pub(crate) struct Detours {
 
 #[derive(Default)]
 struct Table {
-    /// Both maps hold the same detours; at most [`DETOURS_MAX`].
+    /// Both maps index the same paths, at most [`DETOURS_MAX`].
     by_number: HashMap<u32, Arc<Detour>>,
     by_ends: HashMap<(NodeId, NodeId), u32>,
     next: u32,
 }
 
 impl Detours {
-    /// The detour to a peer through another; `None` where there are too many.
+    /// Returns the path to `peer` via `through`, creating it if needed. Returns `None` if the table
+    /// is full.
     pub(crate) fn to(&self, peer: NodeId, through: NodeId) -> Option<Arc<Detour>> {
         let mut table = self.lock();
         if let Some(known) = table.of(peer, through) {
@@ -114,13 +114,13 @@ impl Detours {
         Some(detour)
     }
 
-    /// The detour that an address stands for, if it is a made-up one.
+    /// Returns the relay path for a synthetic address.
     pub(crate) fn at(&self, address: SocketAddr) -> Option<Arc<Detour>> {
         let number = number(address)?;
         self.lock().by_number.get(&number).cloned()
     }
 
-    /// The path that an address stands for, as QUIC gives it.
+    /// Converts a remote address reported by QUIC to a direct or relayed path.
     pub(crate) fn path(&self, address: SocketAddr) -> Path {
         match self.at(address) {
             Some(detour) => Path::Through(detour.through),
@@ -128,20 +128,19 @@ impl Detours {
         }
     }
 
-    /// Whether the detour to `peer` through the member `through` is known already.
+    /// Whether a path to `peer` via `through` exists.
     pub(crate) fn knows(&self, peer: NodeId, through: NodeId) -> bool {
         self.lock().by_ends.contains_key(&(peer, through))
     }
 
-    /// Hands QUIC a packet from `peer` that `through` has carried. Answers `false` where it was
+    /// Passes a packet from `peer`, relayed by `through`, to QUIC. Returns `false` if it was
     /// dropped.
     pub(crate) fn inject(&self, peer: NodeId, through: NodeId, packet: Bytes) -> bool {
         let Some(detour) = self.to(peer, through) else { return false };
         self.inbound.try_send((detour.address, packet)).is_ok()
     }
 
-    /// The member in between cannot carry packets to the peer. A dial over this detour fails at
-    /// once, without a timeout.
+    /// Fails pending dials over this path immediately, because the relay cannot reach the peer.
     pub(crate) fn refuse(&self, peer: NodeId, through: NodeId) {
         if let Some(detour) = self.lock().of(peer, through) {
             detour.refused.notify_waiters();
@@ -159,7 +158,8 @@ impl Table {
         self.by_number.get(number).cloned()
     }
 
-    /// Forgets the detour that was unused for the longest time, if no connection can be on it.
+    /// Evicts the least recently used path if it has been idle too long to have a connection.
+    /// Returns whether there is space.
     fn make_room(&mut self) -> bool {
         let oldest = self.by_number.iter().min_by_key(|(_, detour)| detour.idle_since());
         let Some((number, detour)) = oldest else { return true };
@@ -172,7 +172,7 @@ impl Table {
         true
     }
 
-    /// Numbers have 24 bits; far more than [`DETOURS_MAX`].
+    /// Returns an unused path number. The 24-bit range is far larger than [`DETOURS_MAX`].
     fn free_number(&mut self) -> u32 {
         loop {
             self.next = (self.next + 1) % (1 << 24);
@@ -193,8 +193,8 @@ fn number(address: SocketAddr) -> Option<u32> {
     }
 }
 
-/// The socket that knows detours. QUIC calls it while QUIC holds locks, so it only puts packets
-/// into queues.
+/// A socket wrapper that diverts synthetic addresses to relays. QUIC calls it with locks held, so
+/// it only enqueues packets.
 pub(crate) struct DetourSocket {
     socket: Arc<dyn AsyncUdpSocket>,
     pub(crate) detours: Arc<Detours>,
@@ -203,8 +203,7 @@ pub(crate) struct DetourSocket {
 }
 
 impl DetourSocket {
-    /// A socket that knows detours beside what `socket` reaches, and the queue of packets that
-    /// members in between are to carry.
+    /// Wraps `socket`. Also returns the queue of packets to be sent to relays.
     pub(crate) fn over(
         socket: Arc<dyn AsyncUdpSocket>,
     ) -> io::Result<(Arc<Self>, mpsc::Receiver<Packet>)> {
@@ -235,8 +234,7 @@ impl AsyncUdpSocket for DetourSocket {
         detour.touch();
         let size = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         for packet in transmit.contents.chunks(size) {
-            // QUIC probes now and then whether larger packets pass. They are dropped here, so that
-            // QUIC learns that they do not.
+            // Drop oversized MTU probes, so that QUIC learns the size limit of the relay path.
             if packet.len() <= DETOUR_PACKET_BYTES_MAX {
                 let bytes = Bytes::copy_from_slice(packet);
                 // A full queue loses packets, as a network would.

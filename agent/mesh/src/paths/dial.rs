@@ -1,4 +1,4 @@
-//! Reaching a node: its addresses in a race.
+//! Dials a node by racing its addresses with staggered starts.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -23,13 +23,13 @@ use crate::wire::hello::GreetError;
 use crate::wire::tls::Identity;
 use crate::wire::width::too_narrow;
 
-/// How long one address is tried alone before the next joins in.
+/// Delay before the next address is dialled in parallel.
 pub(crate) const STAGGER: Duration = Duration::from_millis(150);
 
-/// Where nodes can be reached; asked at every dial, so a roster that changes needs to tell nobody.
+/// Address lookup for nodes. It is queried on every dial, so roster changes need no notification.
 pub trait Addresses: Send + Sync + 'static {
-    /// The addresses of a node, the best first; none for a node that is not known. A connection
-    /// over a worse address moves to a better one when the better one answers.
+    /// Returns a node's addresses, best first; empty for an unknown node. A connection migrates to
+    /// a better address once that address responds.
     fn of(&self, peer: NodeId) -> Places;
 }
 
@@ -42,40 +42,39 @@ impl<P: Into<Places>, F: Fn(NodeId) -> P + Send + Sync + 'static> Addresses for 
 /// Why there is no connection with a node.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum DialError {
-    /// This node is in no Data Center, so it has no peers.
+    /// This node is not in a cluster, so it has no peers.
     #[error("this node is in no Data Center")]
     Standalone,
-    /// A node has no connection with itself.
+    /// A node cannot connect to itself.
     #[error("this is the node itself")]
     Own,
     /// No address of the node is known.
     #[error("no address is known")]
     NoAddress,
-    /// The only address is a name that leads nowhere from here.
+    /// The only address is a name that does not resolve on this host.
     #[error("{0} (see /etc/hosts and the DNS of this host)")]
     Unresolved(Unresolved),
-    /// Nothing answered as it should.
+    /// No address responded correctly.
     #[error("no answer at {} within {after:.1?}", Tried(.tried))]
     Unreachable {
-        /// Each address, or name, and what became of it.
+        /// Each address or name, with its outcome.
         tried: Vec<(String, String)>,
         /// How long they were tried.
         after: Duration,
     },
-    /// A host with another key answered, and no other address led to the node. If that host is this
-    /// very one, that tells nothing about the node, so it is reported only if there was no other
-    /// address.
+    /// A host with a different key responded, and no other address reached the node. If that host
+    /// is this node itself, the error is reported only if there was no other address.
     #[error("{}", Found { at, found, is_self: *is_self })]
     WrongKey {
-        /// Where.
+        /// The path that was dialled.
         at: Path,
-        /// Who is there.
+        /// The node that responded.
         found: NodeId,
-        /// Whether that is this node itself: many hosts have the same addresses on bridges and
+        /// Whether this node reached itself. Many hosts share the same addresses on bridges and
         /// behind NAT.
         is_self: bool,
     },
-    /// The node answered at its only address that it has no room for one more caller.
+    /// The node refused the connection at its only address because it is at capacity.
     #[error("it has no room for more callers just now, try again")]
     Full,
     /// The node refused this one.
@@ -84,28 +83,28 @@ pub enum DialError {
     /// This node refused the node that it reached.
     #[error("refused here: {0}")]
     RefusedHere(Refusal),
-    /// The node was reached, and did not say hello as it should.
+    /// The node was reached, but the hello exchange failed.
     #[error("reached, but {0}")]
     NoHello(String),
-    /// The last dial failed a moment ago; the next may begin after the rest of the backoff.
+    /// The node is in backoff after a failed dial.
     #[error("not tried again for {}: {last}", HowLong(*.wait))]
     Resting {
-        /// How long from now.
+        /// The remaining backoff.
         wait: Duration,
-        /// What became of the last dial.
+        /// The error of the last dial.
         last: Arc<DialError>,
     },
-    /// The node was never reached since this agent started, and too many such nodes were dialled in
-    /// vain lately.
+    /// The node has not been reached since this agent started, and too many dials to such nodes
+    /// have failed recently.
     #[error("never reached so far, and not tried again for {}", HowLong(*.wait))]
     Unmet {
-        /// How long from now.
+        /// The time until the next attempt is allowed.
         wait: Duration,
     },
     /// The connection ended before it could be used.
     #[error("the connection ended: {0}")]
     Lost(String),
-    /// It is connected, and nothing large gets through to it.
+    /// The node is connected, but large packets do not reach it (MTU black hole).
     #[error("nothing larger than a small packet arrives there")]
     Stalled,
     /// The mesh was shut down.
@@ -114,7 +113,7 @@ pub enum DialError {
 }
 
 impl DialError {
-    /// What the rules need to know of a dial that ended so.
+    /// Classifies this error for the backoff policy.
     pub(crate) fn failure(&self) -> Failure {
         match self {
             Self::NoAddress => Failure::NoAddress,
@@ -166,45 +165,45 @@ impl std::fmt::Display for Tried<'_> {
     }
 }
 
-/// How a race over the ways to a node is run.
+/// Timing of a dial race.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pace {
-    /// How long all ways together are tried.
+    /// Timeout for the whole race.
     pub(crate) timeout: Duration,
-    /// How long the last address is tried before detours join in.
+    /// Delay between the last direct address and the first relay.
     pub(crate) detours_after: Duration,
 }
 
-/// What is needed to dial.
+/// The endpoint and configuration for outgoing connections.
 #[derive(Clone)]
 pub(crate) struct Dialler {
     pub(crate) endpoint: Endpoint,
     pub(crate) transport: Arc<TransportConfig>,
-    /// The settings for detours, on which nothing larger than the smallest packets passes.
+    /// Transport config for relay paths, which carry only minimum-size packets.
     pub(crate) detour_transport: Arc<TransportConfig>,
     pub(crate) identity: Identity,
     /// Resolves names to IP addresses.
     pub(crate) names: Resolver,
 }
 
-/// The result of trying one way.
+/// The result of trying one candidate.
 enum Step {
     Connected(Connection),
-    /// The name leads to these addresses.
+    /// The name resolved to these addresses.
     Led(Vec<SocketAddr>),
 }
 
-/// What became of a way that was begun.
+/// The state of a started candidate.
 enum Fate {
     Open,
-    /// The name led to addresses, which are ways of their own.
+    /// The name resolved to addresses, which become candidates themselves.
     Led,
     Failed(DialError),
 }
 
-/// The ways to a node, as they are tried one after the other.
+/// The state of a race over a node's candidates.
 struct Race {
-    /// The ways that were not begun yet.
+    /// Candidates that have not been started.
     waiting: VecDeque<Way>,
     /// How many more names may be looked up.
     names_left: usize,
@@ -216,8 +215,7 @@ impl Race {
         Self { waiting: ways.iter().cloned().collect(), names_left: NAMES_MAX, begun: Vec::new() }
     }
 
-    /// Begins the next way. Each address is tried once, whatever led to it, and only the first few
-    /// names are looked up.
+    /// Starts the next candidate. Skips duplicate addresses, and names beyond the lookup limit.
     fn begin(&mut self) -> Option<(usize, Way)> {
         while let Some(way) = self.waiting.pop_front() {
             let is_new = match &way {
@@ -241,7 +239,7 @@ impl Race {
         })
     }
 
-    /// A name led to the addresses `to`: they come next.
+    /// Queues the addresses that a name resolved to, ahead of the other candidates.
     fn led(&mut self, index: usize, to: Vec<SocketAddr>) {
         let (way, fate) = &mut self.begun[index];
         *fate = Fate::Led;
@@ -256,8 +254,8 @@ impl Race {
         self.begun[index].1 = Fate::Failed(error);
     }
 
-    /// The node was not reached. The addresses to which names led may be old, so the names are
-    /// looked up anew.
+    /// Invalidates the cached addresses of the resolved names after a failed race, since they may
+    /// be stale.
     fn doubt(&self, names: &Resolver) {
         let led = self.begun.iter().filter(|(_, fate)| matches!(fate, Fate::Led));
         for (way, _) in led {
@@ -267,11 +265,11 @@ impl Race {
         }
     }
 
-    /// Why the node was not reached.
+    /// Builds the error for a failed race.
     fn failure(self, after: Duration) -> DialError {
         let (mut tried, mut wrong, mut only) = (Vec::new(), None, None);
         for (way, fate) in self.begun.into_iter().chain(self.waiting.into_iter().map(unbegun)) {
-            // The addresses of detours are made up, and of no use to an operator.
+            // Synthetic relay addresses are of no use to an operator.
             let Some(shown) = way.shown() else { continue };
             match fate {
                 Fate::Led => {}
@@ -287,7 +285,7 @@ impl Race {
         }
         match (wrong, only) {
             (Some(wrong), _) => wrong,
-            // There was only one address, so this error tells everything.
+            // With only one address, its error is the complete explanation.
             (
                 None,
                 Some(
@@ -304,7 +302,7 @@ fn unbegun(way: Way) -> (Way, Fate) {
     (way, Fate::Open)
 }
 
-/// What is told about a way of which no result is known.
+/// Describes a candidate that has no result yet.
 fn silent(way: &Way) -> String {
     match way {
         Way::Direct(address, _) => too_narrow(*address).unwrap_or_else(|| "silent".to_owned()),
@@ -313,8 +311,8 @@ fn silent(way: &Way) -> String {
 }
 
 impl Dialler {
-    /// A connection with a node whose key was checked, by the first of its addresses that answers.
-    /// Each gets a head start of [`STAGGER`]; a failed one passes its turn on at once.
+    /// Returns an authenticated connection over the first address that responds. Attempts start
+    /// [`STAGGER`] apart, or immediately after a failure.
     pub(crate) async fn race(
         &self,
         peer: NodeId,
@@ -326,8 +324,8 @@ impl Dialler {
         self.race_over(peer, alpn, &ways, pace).await
     }
 
-    /// The same over all ways to a node: the better ones first, detours last. A name takes its turn
-    /// to be looked up, and the addresses to which it leads come next.
+    /// Like [`Self::race`], over arbitrary candidates: best first, relays last. A name is resolved
+    /// when its turn comes, and its addresses are tried next.
     pub(crate) async fn race_over(
         &self,
         peer: NodeId,
@@ -438,7 +436,7 @@ impl Dialler {
     }
 }
 
-/// Whether a node answered that it lets no more handshakes begin just now (RFC 9000, section 5.2.2).
+/// Whether the node refused the handshake because it is at capacity (RFC 9000, section 5.2.2).
 fn is_full(error: &ConnectionError) -> bool {
     matches!(error, ConnectionError::ConnectionClosed(close)
         if close.error_code == TransportErrorCode::CONNECTION_REFUSED)
@@ -450,7 +448,7 @@ mod tests {
 
     use super::*;
 
-    /// A joiner was told that the seed could not be reached, where it only had no room for callers.
+    /// A seed that is at capacity must not be reported to a joiner as unreachable.
     #[test]
     fn a_node_without_room_for_callers_is_told_apart_from_one_that_is_out_of_reach() {
         let closed = |error_code| {

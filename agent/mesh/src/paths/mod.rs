@@ -1,4 +1,4 @@
-//! The ways to a node, and the race in which they are dialled.
+//! Candidate paths to a node, and the staggered race that dials them.
 
 pub(super) mod detour;
 pub(super) mod dial;

@@ -1,4 +1,4 @@
-//! The ways to a node: its addresses, best first, and the detours through others.
+//! Dial candidates for a node: its addresses, best first, and relay paths.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,25 +9,25 @@ use peerage_types::links::canonical;
 
 use super::detour::Detour;
 
-/// A way on which a node can be dialled.
+/// A candidate path for dialling a node.
 #[derive(Debug, Clone)]
 pub(crate) enum Way {
-    /// At this address, with the name that led to it if there is one.
+    /// An IP address, with the name that resolved to it, if any.
     Direct(SocketAddr, Option<HostName>),
-    /// At the addresses to which this name leads, which are not known yet.
+    /// A name that has not been resolved yet.
     Named(HostName, u16),
     /// Through another member.
     Detour(Arc<Detour>),
 }
 
 impl Way {
-    /// The ways to these addresses, in their order.
+    /// Converts addresses to candidates, keeping their order.
     pub(crate) fn to_each(addresses: &[Address]) -> Vec<Self> {
         addresses.iter().cloned().map(Self::from).collect()
     }
 
-    /// The path of a connection that is made on this way; `None` for a name, since it is not known
-    /// yet where it leads.
+    /// Returns the path that a connection over this candidate would have. `None` for an unresolved
+    /// name.
     pub(crate) fn path(&self) -> Option<Path> {
         match self {
             Self::Direct(address, _) => Some(Path::Direct(canonical(*address))),
@@ -36,8 +36,8 @@ impl Way {
         }
     }
 
-    /// The way as it is shown to an operator; `None` for a detour, whose address is made up and
-    /// tells an operator nothing.
+    /// Formats the candidate for an operator. `None` for a relay, whose synthetic address is
+    /// meaningless.
     pub(crate) fn shown(&self) -> Option<String> {
         match self {
             Self::Direct(address, None) => Some(canonical(*address).to_string()),

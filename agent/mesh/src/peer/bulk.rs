@@ -1,6 +1,7 @@
-//! Tells whether large data is held back on a connection, and sends small data meanwhile: one
-//! message at a time, on a stream of its own. So QUIC cannot put several small messages that were
-//! lost into one large packet. `stall` decides when large data is held back.
+//! MTU black-hole state of a connection, and the fallback for sending small data.
+//!
+//! While large data is held back, messages are sent one at a time, each on its own stream, so that
+//! QUIC cannot coalesce several retransmissions into one large packet. `stall` does the detection.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,29 +15,28 @@ use tokio::time::{Instant, timeout};
 
 use crate::wire::frames::kind_byte;
 
-/// A message up to this size leaves in a packet that is not full.
+/// Maximum size of a message that does not fill a packet.
 pub(crate) const SMALL_BYTES_MAX: usize = 1000;
 
-/// While large data is held back, a message or frame up to this size is sent nevertheless. QUIC may
-/// put it into one packet with another that is as small, and the packet is not full.
+/// Maximum size of a message or frame that is still sent while large data is held back. Two of them
+/// together do not fill a packet.
 pub(crate) const ALONE_BYTES_MAX: usize = 500;
 
-/// How many bytes of small frames may wait while large data is held back.
+/// Maximum bytes of small frames queued while large data is held back.
 pub(crate) const ALONE_WAITING_MAX: usize = 64 * 1024;
 
-/// What is known of the large data of one connection.
+/// The MTU black-hole state of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Bulk {
-    /// Whether a task looks after large data already.
+    /// Whether a monitor task is running.
     looked_at: AtomicBool,
     /// Whether large data is held back.
     held: watch::Sender<bool>,
-    /// Since when nothing large gets through, once that was told.
+    /// When the black hole began. Set only once it has been reported.
     told: watch::Sender<Option<Instant>>,
-    /// Held by whoever sends something while large data is held back, so that one thing is sent at
-    /// a time.
+    /// Serializes sends while large data is held back.
     turn: Arc<Mutex<()>>,
-    /// How long such a thing may take to arrive, in milliseconds.
+    /// Timeout for such a send, in milliseconds.
     alone_ms: AtomicU64,
 }
 
@@ -46,7 +46,7 @@ impl Bulk {
         *self.held.borrow()
     }
 
-    /// Since when nothing large gets through, if that was long enough to be told.
+    /// Returns when the black hole began, if it has lasted long enough to be reported.
     pub(crate) fn stalled_since(&self) -> Option<Instant> {
         *self.told.borrow()
     }
@@ -61,22 +61,22 @@ impl Bulk {
         self.until(false).await;
     }
 
-    /// A turn to send something small while large data is held back, if the turn is free now.
+    /// Takes the lock for a small send, if it is free.
     pub(crate) fn try_turn(&self) -> Option<OwnedMutexGuard<()>> {
         self.turn.clone().try_lock_owned().ok()
     }
 
-    /// Waits for such a turn.
+    /// Waits for the lock for a small send.
     pub(crate) async fn turn(&self) -> OwnedMutexGuard<()> {
         self.turn.clone().lock_owned().await
     }
 
-    /// Whether the caller is to look after large data; `false` if another task does already.
+    /// Claims the monitor role. Returns `false` if another task has it.
     pub(crate) fn begin_look(&self) -> bool {
         !self.looked_at.swap(true, Ordering::AcqRel)
     }
 
-    /// Nobody looks any more.
+    /// Releases the monitor role.
     pub(crate) fn end_look(&self) {
         self.looked_at.store(false, Ordering::Release);
     }
@@ -86,37 +86,37 @@ impl Bulk {
         self.held.send_replace(true);
     }
 
-    /// Notes that nothing large gets through since then, which was told now.
+    /// Records that a black hole beginning at `since` has been reported.
     pub(crate) fn tell(&self, since: Instant) {
         self.told.send_replace(Some(since));
     }
 
-    /// Large data gets through again.
+    /// Stops holding back large data.
     pub(crate) fn release(&self) {
         self.told.send_replace(None);
         self.held.send_replace(false);
     }
 
-    /// Sets how long something small may take to arrive while large data is held back.
+    /// Sets the timeout for small sends while large data is held back.
     pub(crate) fn allow(&self, patience: Duration) {
         let ms = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
         self.alone_ms.store(ms, Ordering::Relaxed);
     }
 
     async fn until(&self, held: bool) {
-        // The sender is in `self`.
+        // Cannot fail: `self` owns the sender.
         let _ = self.held.subscribe().wait_for(|now| *now == held).await;
     }
 }
 
-/// Takes back what was given to a stream and has not arrived.
+/// Resets a stream, discarding its unacknowledged data.
 pub(crate) fn take_back(stream: &mut SendStream) {
-    // A stream that has ended already has nothing to take back.
+    // This fails only if the stream is already closed.
     let _ = stream.reset(StreamCode::TooSlow.number().into());
 }
 
-/// Sends something small on a stream of its own while large data is held back, and takes it back if
-/// it does not arrive in time. The caller holds the turn. Answers whether it arrived.
+/// Sends a small payload on its own stream while large data is held back, and resets the stream on
+/// timeout. The caller must hold the send lock. Returns whether the payload was acknowledged.
 pub(crate) async fn send_alone(
     connection: &Connection,
     bulk: &Bulk,
@@ -137,7 +137,8 @@ pub(crate) async fn send_alone(
     arrived
 }
 
-/// Waits until the data of a stream has arrived, or takes it back once large data is held back.
+/// Waits until the stream's data is acknowledged. Resets the stream if large data is held back
+/// first.
 pub(crate) async fn see_through(mut stream: SendStream, bulk: &Bulk) {
     tokio::select! {
         _ = stream.stopped() => {}

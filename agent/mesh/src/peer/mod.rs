@@ -1,8 +1,8 @@
-//! One connection with a member that passed the hello, and all that this node sends on it.
+//! One connection to a member that has completed the hello, and its send side.
 //!
-//! `outbox` holds the frames that wait, and `bulk` holds large data back while none gets through.
-//! `watch` keeps what is known of the peer's answers. `router` delivers what arrives, and `shares`
-//! keeps a peer from taking the places of others. `report` is what the mesh tells of itself.
+//! `outbox` queues push frames, and `black_hole` holds back large data while it does not get
+//! through. `ack_state` tracks the peer's ACKs. `router` dispatches incoming data, and `limits`
+//! enforces per-peer concurrency limits. `stats` defines the mesh's events and counters.
 
 pub(super) mod bulk;
 pub(super) mod outbox;
@@ -32,14 +32,13 @@ use super::wire::gauge::Gauge;
 use super::wire::hello::Greeted;
 use super::wire::tls::connection_name;
 
-/// Messages that may be under way to one peer; more are dropped.
+/// Maximum number of in-flight messages per peer. More are dropped.
 pub(super) const MESSAGES_OUT_MAX: usize = 32;
 
-/// Packets of detours that may be under way to one peer, each until the peer has confirmed it; more
-/// are dropped.
+/// Maximum number of unacknowledged relay packets per peer. More are dropped.
 pub(super) const PACKETS_OUT_MAX: usize = 64;
 
-/// Packets of detours have the lowest priority; messages and sessions have the priority 0.
+/// Stream priority of relay packets: below messages and sessions, which have priority 0.
 const CARRIED_PRIORITY: i32 = -1;
 
 pub(super) struct Peer {
@@ -49,11 +48,11 @@ pub(super) struct Peer {
     /// Whether this node dialled.
     pub(super) dialled: bool,
     pub(super) since: Instant,
-    /// The name of this connection, which both ends derive and nobody else can.
+    /// The connection's id, which only its two ends can derive.
     pub(super) name: u64,
-    /// The connection that the dialler gave up for this one.
+    /// The id of the connection that the dialler is replacing with this one.
     pub(super) supersedes: Option<u64>,
-    /// Whether the peer answers on this connection.
+    /// ACK tracking for this connection.
     pub(super) watch: Watch,
     /// Whether large data gets through to the peer.
     pub(super) bulk: Arc<Bulk>,
@@ -63,7 +62,7 @@ pub(super) struct Peer {
     messages: Arc<Semaphore>,
     packets: Arc<Semaphore>,
     outbox: Arc<Outbox>,
-    /// The code and words with which this node closed the connection, if it did.
+    /// The code and message with which this node closed the connection, if it did.
     closed_with: OnceLock<(CloseCode, String)>,
 }
 
@@ -99,7 +98,7 @@ impl Peer {
         }
     }
 
-    /// How this connection is doing.
+    /// Returns the connection's state for path selection.
     pub(super) fn condition(&self) -> Condition {
         Condition {
             path: self.path(),
@@ -109,7 +108,7 @@ impl Peer {
         }
     }
 
-    /// What decides between this connection and another one, at the node `own`.
+    /// Returns the attributes that decide between duplicate connections. `own` is this node's id.
     pub(super) fn standing(&self, own: NodeId) -> Standing {
         Standing {
             boot: self.hello.boot,
@@ -120,7 +119,7 @@ impl Peer {
         }
     }
 
-    /// Sends a datagram now; QUIC drops the oldest where too many wait.
+    /// Sends a datagram. QUIC drops the oldest if too many are queued.
     pub(super) fn send_datagram(&self, bytes: Bytes) {
         match self.connection.send_datagram(bytes) {
             Ok(()) => self.counters.datagrams_out.add(1),
@@ -131,8 +130,8 @@ impl Peer {
         }
     }
 
-    /// Sends something small on a stream of its own while large data is held back. Answers `false`
-    /// if it is not small, or if something else is on its way.
+    /// Sends a small payload on its own stream while large data is held back. Returns `false` if it
+    /// is too large or another send is in flight.
     fn send_alone(&self, kind: StreamKind, bytes: Bytes) -> bool {
         if bytes.len() > ALONE_BYTES_MAX {
             return false;
@@ -148,8 +147,8 @@ impl Peer {
         true
     }
 
-    /// Sends a message on a stream of its own, or drops it where too many are under way. While
-    /// large data is held back, one small message is sent at a time, and all others are dropped.
+    /// Sends a message on its own stream, or drops it if too many are in flight. While large data
+    /// is held back, only one small message is sent at a time and all others are dropped.
     pub(super) fn send_message(&self, kind: StreamKind, bytes: Bytes) {
         if self.bulk.is_held() {
             let is_sent = self.send_alone(kind, bytes);
@@ -183,8 +182,7 @@ impl Peer {
         });
     }
 
-    /// Sends a message about a detour, or drops it where too many are under way, and answers
-    /// `false`.
+    /// Sends a relay message. Drops it and returns `false` if too many are in flight.
     pub(super) fn send_detour(&self, message: Vec<u8>) -> bool {
         if self.bulk.is_held() {
             let is_sent = self.send_alone(StreamKind::Detour, message.into());
@@ -206,39 +204,39 @@ impl Peer {
             if stream.write_all_chunks(&mut chunks).await.is_ok() {
                 let _ = stream.finish();
             }
-            // The permit is held until the peer has confirmed the packet, so that few are under way
-            // to a slow peer.
+            // Hold the permit until the packet is acknowledged, to bound the data in flight to a
+            // slow peer.
             see_through(stream, &bulk).await;
         });
         true
     }
 
-    /// How the peer is reached now. The path of a connection that the peer began changes when the
-    /// peer's address changes.
+    /// Returns the current path. The path of an inbound connection changes when the peer's address
+    /// changes.
     pub(super) fn path(&self) -> Path {
         self.detours.path(self.connection.remote_address())
     }
 
-    /// Whether packets of detours may be sent to the peer: its version knows detours, it is reached
-    /// directly, it answers, and large data gets through to it.
+    /// Whether relay packets may be sent to this peer: it supports relaying, is connected directly,
+    /// is responsive and has no MTU black hole.
     pub(super) fn may_carry(&self) -> bool {
         let is_sound = !self.is_doubted() && !self.bulk.is_held();
         self.hello.carries && self.path().is_direct() && is_sound
     }
 
-    /// Whether the connection fell into doubt, and no answer has come since.
+    /// Whether an ACK timeout has occurred with no ACK since.
     pub(super) fn is_doubted(&self) -> bool {
         self.watch.is_in_doubt()
     }
 
-    /// How many bytes of frames wait in the outbox or are being written.
+    /// Returns the bytes that are queued in the outbox or being written.
     pub(super) fn outbox_bytes(&self) -> usize {
         self.outbox.bytes()
     }
 
-    /// Queues a frame for the push stream. While large data is held back, the frame is dropped
-    /// unless it is small and few bytes wait. If the outbox is full, the frame is dropped and the
-    /// connection is closed. Answers `false` if the frame was dropped.
+    /// Queues a frame for the push stream. Returns `false` if it was dropped. While large data is
+    /// held back, only small frames are queued, up to a low limit. A full outbox also closes the
+    /// connection.
     pub(super) fn push(&self, frame: Bytes) -> bool {
         if self.bulk.is_held() && !self.outbox.has_room_for_small(&frame) {
             self.counters.frames_dropped.add(1);
@@ -266,7 +264,7 @@ impl Peer {
         true
     }
 
-    /// Opens a session; the peer hears of it with the first byte, which is sent here.
+    /// Opens a session and sends its kind byte, which makes the stream visible to the peer.
     pub(super) async fn open(
         &self,
         kind: StreamKind,
@@ -277,16 +275,15 @@ impl Peer {
         Ok((send, recv))
     }
 
-    /// Closes the connection with a code and as many words as [`cut`] leaves; what was not
-    /// sent yet is lost.
+    /// Closes the connection with a code and a message truncated by [`cut`]. Unsent data is lost.
     pub(super) fn close(&self, code: CloseCode, message: &str) {
         let message = cut(message);
-        // The first reason is the one that counts.
+        // Keep the first reason.
         let _ = self.closed_with.set((code, message.to_owned()));
         self.connection.close(VarInt::from_u32(code.number()), message.as_bytes());
     }
 
-    /// Why the connection ended.
+    /// Converts a connection error to a [`DisconnectReason`].
     pub(super) fn reason(&self, error: &ConnectionError) -> DisconnectReason {
         match error {
             ConnectionError::ApplicationClosed(close) => DisconnectReason::ByPeer {

@@ -1,4 +1,4 @@
-//! Frames that wait for a peer's push stream, in a bounded number of bytes, and how they leave.
+//! The bounded queue of frames for a peer's push stream, and its writer task.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -13,11 +13,11 @@ use super::bulk::{ALONE_BYTES_MAX, ALONE_WAITING_MAX, Bulk, send_alone, take_bac
 use super::report::Counters;
 use crate::wire::frames::{OpenError, PREFIX_BYTES, kind_byte, put_frame};
 
-/// What may wait in the outbox of one peer. A peer that is further behind is better served by
+/// Maximum bytes in one peer's outbox. A peer that falls further behind is better served by
 /// anti-entropy, so its connection is closed.
 pub const OUTBOX_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// How much of an outbox goes into one write.
+/// Maximum bytes per write.
 const BATCH_BYTES: usize = 256 * 1024;
 
 /// The push stream goes before messages and sessions, whose priority is 0.
@@ -33,23 +33,23 @@ pub(crate) struct Outbox {
 #[derive(Default)]
 struct Queue {
     frames: VecDeque<Bytes>,
-    /// The bytes of `frames` and of a write that has not ended, each frame with its prefix; at most
+    /// Bytes in `frames` and in the current write, including length prefixes. At most
     /// [`OUTBOX_BYTES_MAX`].
     bytes: usize,
     has_writer: bool,
 }
 
 pub(crate) enum Put {
-    /// Queued; the writer is there.
+    /// Queued; the writer task is running.
     Queued,
-    /// Queued; the writer is to be started.
+    /// Queued; the caller must start the writer task.
     First,
-    /// No room.
+    /// Dropped; the outbox is full.
     Full,
 }
 
 impl Outbox {
-    /// Takes a frame in, if there is room.
+    /// Queues a frame unless the outbox is full.
     pub(crate) fn put(&self, frame: Bytes) -> Put {
         let mut queue = self.lock();
         let size = PREFIX_BYTES + frame.len();
@@ -61,15 +61,15 @@ impl Outbox {
         if std::mem::replace(&mut queue.has_writer, true) { Put::Queued } else { Put::First }
     }
 
-    /// Whether a frame may wait to be sent while large data is held back: it is small, and there is
-    /// room for it.
+    /// Whether the frame may be queued while large data is held back: it is small and within the
+    /// queue limit.
     pub(crate) fn has_room_for_small(&self, frame: &Bytes) -> bool {
         let size = PREFIX_BYTES + frame.len();
         size <= ALONE_BYTES_MAX && self.bytes() + size <= ALONE_WAITING_MAX
     }
 
-    /// Moves frames that wait into `buffer`: at least one, and more up to `most` bytes. Answers how
-    /// many frames that were.
+    /// Moves queued frames into `buffer`: at least one, and more up to `most` bytes. Returns their
+    /// number.
     fn batch(&self, buffer: &mut BytesMut, most: usize) -> u64 {
         let mut queue = self.lock();
         let mut count = 0;
@@ -88,7 +88,7 @@ impl Outbox {
         self.lock().frames.is_empty()
     }
 
-    /// Returns when there may be more frames, or with the error when the connection ends.
+    /// Waits until there may be more frames. Fails if the connection closes.
     async fn comes(&self, connection: &Connection) -> Result<(), ConnectionError> {
         tokio::select! {
             () = self.more.notified() => Ok(()),
@@ -96,7 +96,7 @@ impl Outbox {
         }
     }
 
-    /// There is more for the writer.
+    /// Wakes the writer task.
     pub(crate) fn wake(&self) {
         self.more.notify_one();
     }
@@ -105,8 +105,8 @@ impl Outbox {
         self.lock().bytes -= count;
     }
 
-    /// Forgets a write that has not ended, and the frames that wait, except as many small ones as
-    /// may wait while large data is held back. Answers how many waiting frames were forgotten.
+    /// Discards the current write and all queued frames, except for the small ones that are allowed
+    /// while large data is held back. Returns the number of queued frames discarded.
     fn keep_small(&self) -> u64 {
         let mut queue = self.lock();
         let (before, mut kept) = (queue.frames.len(), 0);
@@ -120,7 +120,7 @@ impl Outbox {
         (before - queue.frames.len()) as u64
     }
 
-    /// Bytes that wait, or are being written.
+    /// Returns the bytes that are queued or being written.
     pub(crate) fn bytes(&self) -> usize {
         self.lock().bytes
     }
@@ -212,7 +212,7 @@ pub(crate) async fn write_frames(
     let lost = outbox.lock().frames.drain(..).count();
     counters.frames_dropped.add(lost as u64);
     if let Err(OpenError::Stream(WriteError::Stopped(code))) = written {
-        // The peer serves no frames: what is pushed to it would pile up unseen.
+        // The peer does not read push frames, so they would pile up unnoticed.
         let message = format!("the push stream was stopped with code {code}");
         connection.close(CloseCode::Protocol.number().into(), message.as_bytes());
     }

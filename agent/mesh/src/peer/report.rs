@@ -1,4 +1,4 @@
-//! What the mesh tells of itself: events, the peers it holds, and counters.
+//! The mesh's events, peer status and counters.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -12,60 +12,60 @@ use peerage_types::id::NodeId;
 
 use crate::paths::dial::DialError;
 
-/// What happened to a peer. The events of one peer come in order.
+/// A change in a peer's connection. Events for one peer arrive in order.
 #[derive(Debug, Clone)]
 pub enum Event {
     /// A first connection, or the first since the peer restarted.
     Connected {
-        /// Who.
+        /// The peer.
         peer: NodeId,
-        /// What it said of itself.
+        /// The peer's hello.
         hello: Arc<Hello>,
     },
-    /// A connection took the place of another one, of the same start of the peer.
+    /// A new connection replaced another one to the same boot of the peer.
     Moved {
-        /// Who.
+        /// The peer.
         peer: NodeId,
-        /// How it was reached.
+        /// The previous path.
         from: Path,
-        /// How it is reached now.
+        /// The new path.
         to: Path,
-        /// Whether the former path did not answer, or let nothing large through. What was sent on
-        /// it lately may be lost.
+        /// Whether the previous path was unresponsive or an MTU black hole, so that recently sent
+        /// data may be lost.
         lossy: bool,
     },
-    /// The peer answers, but nothing large gets through to it. Large data is held back until
-    /// something large arrives again.
+    /// The peer responds, but large packets do not reach it (MTU black hole). Large data is held
+    /// back until a large probe gets through.
     Stalled {
-        /// Who.
+        /// The peer.
         peer: NodeId,
     },
     /// Large data gets through again. Frames that were pushed meanwhile, and shortly before, may be
     /// lost. If large data was held back for a moment only, no [`Event::Stalled`] came before.
     Released {
-        /// Who.
+        /// The peer.
         peer: NodeId,
     },
     /// The last connection ended.
     Disconnected {
-        /// Who.
+        /// The peer.
         peer: NodeId,
-        /// Why.
+        /// Why the connection ended.
         reason: DisconnectReason,
     },
-    /// The host of a peer, or of a node that is being dialled, answered that nobody listens at its
-    /// port. That answer may be forged, or the agent there may just be starting again.
+    /// The host of a connected or dialled node sent ICMP port unreachable. The message may be
+    /// forged, or the agent may just be restarting.
     Refused {
-        /// Who.
+        /// The affected node.
         peer: NodeId,
-        /// Where.
+        /// The address that refused.
         address: SocketAddr,
     },
-    /// A dial failed; the next waits for its backoff.
+    /// A dial failed. The next one waits for the backoff.
     Unreachable {
-        /// Who.
+        /// The node that was dialled.
         peer: NodeId,
-        /// Where it was looked for.
+        /// The addresses that were tried.
         addresses: Vec<Address>,
         /// Why it failed.
         error: DialError,
@@ -80,7 +80,7 @@ pub enum DisconnectReason {
     ByPeer {
         /// The peer's code.
         code: CloseCode,
-        /// The peer's words.
+        /// The peer's message.
         message: String,
     },
     /// This node closed it.
@@ -88,13 +88,13 @@ pub enum DisconnectReason {
     Here {
         /// The code.
         code: CloseCode,
-        /// The words.
+        /// The message.
         message: String,
     },
-    /// Nothing was sent for [`super::IDLE_TIMEOUT`], or nothing of it arrived.
+    /// No packet arrived within [`super::IDLE_TIMEOUT`].
     #[error("silent for too long")]
     Silent,
-    /// The peer's host says that it does not know the connection: the agent there restarted.
+    /// A stateless reset arrived: the peer's agent has restarted.
     #[error("the peer restarted")]
     Reset,
     /// Anything else, such as a violation of QUIC.
@@ -102,43 +102,42 @@ pub enum DisconnectReason {
     Failed(String),
 }
 
-/// A peer as it is now.
+/// A snapshot of a peer's connection.
 #[derive(Debug, Clone)]
 pub struct PeerStatus {
-    /// Who.
+    /// The peer's id.
     pub peer: NodeId,
-    /// How it is reached.
+    /// The current path.
     pub path: Path,
-    /// The address that its packets come from; made up for a detour.
+    /// The source address of the peer's packets. Synthetic for a relay path.
     pub remote: SocketAddr,
-    /// Whether it does not answer on this path; others are tried.
+    /// Whether the path is unresponsive, in which case other paths are being tried.
     pub doubted: bool,
-    /// Which address of this host it dialled; `None` where this node dialled, or the kernel does
-    /// not say.
+    /// The local address that the peer dialled. `None` if this node dialled or the kernel does not
+    /// report it.
     pub local: Option<IpAddr>,
     /// QUIC's estimate of the round trip on this path.
     pub rtt: Duration,
-    /// How long the connection has been there.
+    /// The age of the connection.
     pub age: Duration,
-    /// The boot number of its hello.
+    /// The boot number from the peer's hello.
     pub boot: u64,
-    /// What it said of itself.
+    /// The peer's hello.
     pub hello: Arc<Hello>,
-    /// How far its wall clock was ahead of ours when the connection began; `None` where the hellos
-    /// were kept waiting, and their clocks cannot be compared.
+    /// How far the peer's wall clock was ahead of ours at connection time. `None` if the hellos
+    /// were too delayed to compare clocks.
     pub clock_ahead_ms: Option<i64>,
     /// Whether this node dialled.
     pub dialled: bool,
-    /// How many frames of QUIC have carried data on the connection, in both directions.
+    /// The number of QUIC stream and datagram frames, in both directions.
     pub carried: u64,
     /// Bytes of frames that wait to be sent.
     pub outbox_bytes: usize,
-    /// For how long nothing large gets through although the peer answers; `None` if large data gets
-    /// through, or if that is not certain yet.
+    /// Duration of the current MTU black hole. `None` if there is none or it is not confirmed yet.
     pub stalled: Option<Duration>,
 }
 
-/// A counter that only grows.
+/// A monotonic counter.
 #[derive(Debug, Default)]
 pub(crate) struct Counter(AtomicU64);
 
@@ -160,7 +159,7 @@ macro_rules! counters {
             $(pub(crate) $name: Counter,)*
         }
 
-        /// All that the mesh counted since it started.
+        /// The mesh's counters since startup.
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
         pub struct Totals {
             $($(#[$doc])* pub $name: u64,)*
@@ -173,7 +172,7 @@ macro_rules! counters {
         }
 
         impl Totals {
-            /// Each counter with its name.
+            /// Returns each counter with its name.
             pub fn named(&self) -> impl Iterator<Item = (&'static str, u64)> {
                 [$((stringify!($name), self.$name),)*].into_iter()
             }
@@ -190,9 +189,9 @@ counters! {
     connections,
     /// Connections of members that another one superseded.
     duplicates,
-    /// Handshakes that others began with this node.
+    /// Inbound handshakes.
     handshakes_in,
-    /// Handshakes that were turned away unread: too many at once or too fast.
+    /// Inbound handshakes rejected by a concurrency or rate limit.
     handshakes_shed,
     /// Peers that were refused at the hello by this node.
     refused,
@@ -200,25 +199,26 @@ counters! {
     dials,
     /// Dials that failed.
     dials_failed,
-    /// Times when what was sent to a peer was not answered for so long that other paths were tried.
+    /// ACK timeouts that caused other paths to be tried.
     doubts,
-    /// Times when nothing large got through to a peer that answered, and large data was held back.
+    /// MTU black holes that caused large data to be held back.
     stalls,
-    /// Packets carried for others, from one peer to another.
+    /// Packets relayed for other nodes.
     carried,
-    /// Packets of detours dropped here: too many or too fast.
+    /// Relay packets dropped by a queue or rate limit.
     carried_dropped,
     /// Datagrams received.
     datagrams_in,
     /// Datagrams sent.
     datagrams_out,
-    /// Datagrams dropped here: nobody had room, the peer was out of reach, or too large.
+    /// Datagrams dropped locally: a queue was full, the peer was unreachable, or they were too
+    /// large.
     datagrams_dropped,
     /// Messages received.
     messages_in,
-    /// Messages begun to be sent.
+    /// Messages that this node started to send.
     messages_out,
-    /// Messages dropped here: nobody had room, or the peer was slow or out of reach.
+    /// Messages dropped locally: a queue was full, or the peer was slow or unreachable.
     messages_dropped,
     /// Frames received.
     frames_in,
@@ -227,14 +227,14 @@ counters! {
     /// Frames dropped here: the connection ended, large data was held back, or the peer was slow or
     /// out of reach.
     frames_dropped,
-    /// Connections closed because the peer took less than was sent to it.
+    /// Connections closed because the peer's outbox overflowed.
     overruns,
     /// Sessions that peers opened.
     sessions_in,
-    /// Sessions of peers refused because nobody had room.
+    /// Inbound sessions refused because a queue was full.
     sessions_refused,
     /// Sessions opened.
     sessions_out,
-    /// Connections on the join protocol that were handed over.
+    /// Inbound join connections passed to the join handler.
     joins_in,
 }

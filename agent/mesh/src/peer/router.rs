@@ -1,9 +1,8 @@
-//! Delivers what peers send to the tasks that serve each kind of stream.
+//! Dispatches incoming data to the task that serves each stream kind.
 //!
-//! Each kind has one bounded queue, made before the mesh starts. A full queue never holds up the
+//! Each kind has one bounded queue, created before the mesh starts. A full queue never blocks the
 //! others: datagrams and messages are dropped and counted, sessions are refused with a code, and
-//! frames of a push stream wait, each peer's on its own stream, until QUIC's flow control tells
-//! that peer to wait as well.
+//! push streams apply per-peer backpressure through QUIC flow control.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -27,27 +26,27 @@ use crate::wire::frames::{FrameError, read_frame};
 /// How long a message may take from its first byte to its last.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How much of one peer may be taken in at once, over all of its connections: so many small frames, or
-/// so many times [`PLACE_BYTES`]. What is more waits on the peer's own connections, so a peer whose
-/// frames take long holds up nobody else.
+/// Number of permits for unprocessed push frames per peer, across all its connections. A frame
+/// takes one permit, plus one per [`PLACE_BYTES`]. Further frames wait on the peer's own
+/// connections, so slow frames do not block other peers.
 const PLACES_EACH: usize = 16;
 const PLACE_BYTES: usize = 128 * 1024;
 
-/// A datagram of a peer; it may be lost, doubled or overtaken.
+/// A datagram from a peer. Datagrams may be lost, duplicated or reordered.
 #[derive(Debug)]
 pub struct Datagram {
     /// Who sent it.
     pub from: NodeId,
-    /// What it says.
+    /// The payload.
     pub bytes: Bytes,
 }
 
-/// A message of a peer: it came whole, or not at all.
+/// A complete message from a peer.
 #[derive(Debug)]
 pub struct Message {
     /// Who sent it.
     pub from: NodeId,
-    /// What it says; within the kind's bound.
+    /// The payload, within the size limit of its kind.
     pub bytes: Bytes,
 }
 
@@ -56,50 +55,50 @@ pub struct Message {
 pub struct Session {
     /// Who opened it.
     pub from: NodeId,
-    /// The way to the peer.
+    /// The stream to the peer.
     pub send: SendStream,
-    /// The way from the peer; the kind was read off it.
+    /// The stream from the peer, with the kind byte already consumed.
     pub recv: RecvStream,
 }
 
 impl Session {
-    /// Refuses it: the peer has no room here now.
+    /// Rejects the session because this node is busy.
     pub fn refuse_as_busy(self) {
         refuse(self.send, self.recv, StreamCode::Busy);
     }
 }
 
-/// A frame of a peer's push stream. The frames of one stream come in order and without gaps. After
-/// the peer has taken a stream back, it begins another one.
+/// A frame from a peer's push stream. Frames of one stream arrive in order and without gaps. After
+/// resetting a stream, the peer opens a new one.
 #[derive(Debug)]
 pub struct Frame {
     /// Who sent it.
     pub from: NodeId,
-    /// What it says; within the kind's bound.
+    /// The payload, within the size limit of its kind.
     pub bytes: Bytes,
-    /// Some of the peer's places, to be held until the frame is taken in.
+    /// Permits from the peer's limit. Hold them until the frame has been processed.
     pub place: OwnedSemaphorePermit,
 }
 
-/// A connection on the join protocol: of a node that asks to be admitted, or of a seed that dials
-/// back. Whoever takes it closes it. It never reaches the streams of members.
+/// An inbound join-protocol connection, from a joiner or from a seed that dials back. The receiver
+/// must close it. It has no access to member streams.
 #[derive(Debug)]
 pub struct IncomingJoin {
-    /// The connection, its handshake done; closed by the mesh after a bounded time.
+    /// The established connection. The mesh closes it after a time limit.
     pub connection: Connection,
-    /// The node at the other end, proved by its key and by nothing else.
+    /// The remote node. Only its key is verified, not its membership.
     pub peer: NodeId,
-    /// Where it comes from.
+    /// The remote address.
     pub remote: SocketAddr,
-    /// Its place at the door.
+    /// The connection's pre-authentication slot.
     pub at_door: JoinDoor,
 }
 
-/// Which task serves which kind of stream. The router is made before the mesh, and complete when
-/// the mesh starts.
+/// Maps stream kinds to the tasks that serve them. All kinds must be registered before the mesh
+/// starts.
 #[derive(Debug)]
 pub struct Router {
-    /// For the frames that peers push.
+    /// Per-peer limits for push frames.
     places: Shares,
     datagrams: Option<mpsc::Sender<Datagram>>,
     messages: HashMap<StreamKind, mpsc::Sender<Message>>,
@@ -122,48 +121,48 @@ impl Default for Router {
 }
 
 impl Router {
-    /// A router that serves nothing.
+    /// Creates a router with no handlers.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes datagrams; at most `capacity` wait.
+    /// Registers a queue of size `capacity` for datagrams.
     pub fn datagrams(&mut self, capacity: usize) -> mpsc::Receiver<Datagram> {
         let (sender, receiver) = mpsc::channel(capacity);
         self.datagrams = Some(sender);
         receiver
     }
 
-    /// Takes messages of a kind; at most `capacity` wait.
+    /// Registers a queue of size `capacity` for messages of `kind`.
     pub fn messages(&mut self, kind: StreamKind, capacity: usize) -> mpsc::Receiver<Message> {
         let (sender, receiver) = mpsc::channel(capacity);
         self.messages.insert(kind, sender);
         receiver
     }
 
-    /// Takes frames of the push streams of all peers, in turn; at most `capacity` wait here, and
-    /// one for each peer besides.
+    /// Registers a queue of size `capacity` for the push frames of all peers, which take turns. One
+    /// more frame per peer may wait outside the queue.
     pub fn frames(&mut self, capacity: usize) -> mpsc::Receiver<Frame> {
         let (sender, receiver) = mpsc::channel(capacity);
         self.frames.insert(StreamKind::Push, sender);
         receiver
     }
 
-    /// Takes sessions of a kind; at most `capacity` wait.
+    /// Registers a queue of size `capacity` for sessions of `kind`.
     pub fn sessions(&mut self, kind: StreamKind, capacity: usize) -> mpsc::Receiver<Session> {
         let (sender, receiver) = mpsc::channel(capacity);
         self.sessions.insert(kind, sender);
         receiver
     }
 
-    /// Takes connections on the join protocol; at most `capacity` wait.
+    /// Registers a queue of size `capacity` for join connections.
     pub fn joins(&mut self, capacity: usize) -> mpsc::Receiver<IncomingJoin> {
         let (sender, receiver) = mpsc::channel(capacity);
         self.joins = Some(sender);
         receiver
     }
 
-    /// Hands a join connection over; gives it back where nobody has room for it.
+    /// Queues a join connection. Returns it as the error if the queue is full or missing.
     pub(crate) fn join(&self, join: IncomingJoin) -> Result<(), IncomingJoin> {
         match &self.joins {
             Some(joins) => joins.try_send(join).map_err(mpsc::error::TrySendError::into_inner),
@@ -172,7 +171,7 @@ impl Router {
     }
 }
 
-/// Delivers all that a peer sends, until the connection ends; answers why it did.
+/// Dispatches all incoming data until the connection ends, and returns the reason.
 pub(crate) async fn deliver(
     connection: Connection,
     from: NodeId,
@@ -200,8 +199,8 @@ pub(crate) async fn deliver(
     }
 }
 
-/// Runs a future here as far as it goes without waiting, and as a task from there on: most
-/// messages are whole when they are looked at, and need no task.
+/// Polls a future once and spawns it only if it is pending. Most messages are already complete and
+/// need no task.
 pub(crate) fn detach(future: impl Future<Output = ()> + Send + 'static) {
     let mut future = Box::pin(future);
     if future.as_mut().now_or_never().is_none() {
@@ -215,7 +214,7 @@ struct Inbound {
     from: NodeId,
     router: Arc<Router>,
     counters: Arc<Counters>,
-    /// For the frames that the peer pushes.
+    /// The peer's permits for push frames.
     places: Arc<Semaphore>,
 }
 
@@ -295,7 +294,8 @@ impl Inbound {
             return refuse(send, recv, StreamCode::UnknownKind);
         };
         self.counters.sessions_in.add(1);
-        // Dropping a receiving stream stops it without a code, so room is asked for first.
+        // Reserve queue capacity first: dropping a receive stream would stop it without our error
+        // code.
         match queue.try_reserve() {
             Ok(room) => room.send(Session { from: self.from, send, recv }),
             Err(_) => {
@@ -307,13 +307,12 @@ impl Inbound {
     }
 }
 
-/// What is left of a stream; `None` where that is more than `bound` bytes.
+/// Reads the rest of a stream. Returns `None` if it exceeds `bound` bytes.
 ///
-/// This reads in order, as the stream's first byte was read. quinn's `read_to_end` reads in any
-/// order, and the two must not be mixed on one stream (quinn-proto 0.11.19). If a packet had come
-/// twice, `read_to_end` gave out bytes that had been read before, so the message was wrong. quinn
-/// then counted more bytes as read than the stream had, and that overflowed when the stream was
-/// dropped.
+/// Uses ordered reads, like the read of the kind byte. quinn's `read_to_end` is unordered, and the
+/// two must not be mixed on one stream (quinn-proto 0.11.19): after a duplicated packet it returns
+/// bytes that were already read, which corrupts the message and overflows quinn's byte count when
+/// the stream is dropped.
 async fn rest(recv: &mut RecvStream, bound: usize) -> Result<Option<Bytes>, ReadError> {
     let mut whole = BytesMut::new();
     while let Some(chunk) = recv.read_chunk(bound + 1 - whole.len(), true).await? {
@@ -325,7 +324,7 @@ async fn rest(recv: &mut RecvStream, bound: usize) -> Result<Option<Bytes>, Read
     Ok(Some(whole.freeze()))
 }
 
-/// Tells the peer to send no more on a stream; it may have ended already, which is as good.
+/// Stops a receive stream, ignoring the error if it is already closed.
 fn stop(recv: &mut RecvStream, code: StreamCode) {
     let _ = recv.stop(code.number().into());
 }

@@ -1,5 +1,5 @@
-//! How much each peer may have under way here, whatever the others have: so no peer takes the places of
-//! another, by however many connections it comes.
+//! Per-peer concurrency limits. A peer cannot use another peer's permits, however many connections
+//! it opens.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -7,21 +7,21 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use peerage_types::id::NodeId;
 use tokio::sync::Semaphore;
 
-/// The same number of places for each peer.
+/// One semaphore of the same size for each peer.
 #[derive(Debug)]
 pub struct Shares {
     each: usize,
-    /// The places of the peers that have something under way.
+    /// The semaphores of the peers with work in progress.
     peers: Mutex<HashMap<NodeId, Weak<Semaphore>>>,
 }
 
 impl Shares {
-    /// So many places for each peer.
+    /// Creates limits of `each` permits per peer.
     pub fn new(each: usize) -> Self {
         Self { each, peers: Mutex::default() }
     }
 
-    /// The places of one peer. Whoever holds them, or one of them, keeps them from being made anew.
+    /// Returns a peer's semaphore. It is reused as long as it or any of its permits is held.
     pub fn of(&self, peer: NodeId) -> Arc<Semaphore> {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(places) = peers.get(&peer).and_then(Weak::upgrade) {

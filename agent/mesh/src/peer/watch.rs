@@ -1,6 +1,5 @@
-//! What is known of one connection's answers: what was handed to it, what was confirmed, and
-//! whether it is in doubt. `doubt` looks for answers, and decides when the connection falls into
-//! doubt.
+//! ACK tracking for one connection: the sends, the ACKs, and whether the connection is suspect.
+//! `ack_timeout` monitors this state and decides when it becomes suspect.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,29 +8,29 @@ use peerage_cluster::mesh::Counts;
 use quinn::Connection;
 use tokio::time::sleep;
 
-/// How often a connection in doubt is checked for new answers.
+/// Interval for polling a suspect connection for new ACKs.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// How many of these checks must find a new answer until the connection is no longer in doubt.
+/// Number of polls that must see a new ACK before a suspect connection counts as recovered.
 const ANSWERS_AGAIN: u32 = 2;
 
-/// What is known of one connection's soundness.
+/// The ACK state of one connection.
 #[derive(Debug)]
 pub(crate) struct Watch {
     connection: Connection,
-    /// Whether a task looks for an answer already.
+    /// Whether a monitor task is running.
     looked_at: AtomicBool,
-    /// How often something was handed to the connection.
+    /// The number of sends on the connection.
     sends: AtomicU64,
     in_doubt: AtomicBool,
-    /// Whether the peer is held to be dead: then a doubt ends the connection.
+    /// Whether the peer is presumed dead. If so, an ACK timeout closes the connection.
     abandoned: AtomicBool,
-    /// How many answers had come when the connection fell into doubt.
+    /// The ACK count when the connection became suspect.
     answers_then: AtomicU64,
 }
 
 impl Watch {
-    /// Of a connection to which nothing was handed yet.
+    /// Creates the state for a new connection.
     pub(crate) fn of(connection: &Connection) -> Self {
         Self {
             connection: connection.clone(),
@@ -43,33 +42,31 @@ impl Watch {
         }
     }
 
-    /// Notes that something was handed to the connection.
+    /// Records a send.
     pub(crate) fn hand_over(&self) {
         self.sends.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How often something was handed to the connection.
     pub(crate) fn handed_over(&self) -> u64 {
         self.sends.load(Ordering::Acquire)
     }
 
-    /// Whether the caller is to look for an answer; `false` if another task does already.
+    /// Claims the monitor role. Returns `false` if another task has it.
     pub(crate) fn begin_look(&self) -> bool {
         !self.looked_at.swap(true, Ordering::AcqRel)
     }
 
-    /// Nobody looks any more.
+    /// Releases the monitor role.
     pub(crate) fn end_look(&self) {
         self.looked_at.swap(false, Ordering::AcqRel);
     }
 
-    /// Whether somebody waits for an answer.
     #[cfg(test)]
     pub(crate) fn is_looked_at(&self) -> bool {
         self.looked_at.load(Ordering::Acquire)
     }
 
-    /// What was handed over, asked and answered so far.
+    /// Returns the numbers of sends, ack-eliciting frames and ACKs so far.
     pub(crate) fn counts(&self) -> Counts {
         let handed_over = self.handed_over();
         let stats = self.connection.stats();
@@ -77,37 +74,36 @@ impl Watch {
         Counts { handed_over, questions, answers: stats.frame_rx.acks }
     }
 
-    /// How often something was confirmed by the other end. Other packets from the peer tell nothing
-    /// about the direction from here to there.
+    /// Returns the number of ACKs received. Other packets from the peer prove nothing about the
+    /// outbound direction.
     pub(crate) fn answers(&self) -> u64 {
         self.counts().answers
     }
 
-    /// Whether the connection fell into doubt, and no answer has come since.
+    /// Whether an ACK timeout has occurred with no ACK since.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.in_doubt.load(Ordering::Acquire)
             && self.answers() == self.answers_then.load(Ordering::Acquire)
     }
 
-    /// The connection falls into doubt, after so many answers have come.
+    /// Marks the connection as suspect, given the current ACK count.
     pub(crate) fn doubt(&self, answers: u64) {
         self.answers_then.store(answers, Ordering::Release);
         self.in_doubt.store(true, Ordering::Release);
     }
 
-    /// Notes whether the peer is held to be dead.
+    /// Sets whether the peer is presumed dead.
     pub(crate) fn abandon(&self, dead: bool) {
         self.abandoned.store(dead, Ordering::Release);
     }
 
-    /// Whether the peer is held to be dead.
+    /// Whether the peer is presumed dead.
     pub(crate) fn is_abandoned(&self) -> bool {
         self.abandoned.load(Ordering::Acquire)
     }
 
-    /// Returns when answers come again, or when the connection ends. Answers whether they came. One
-    /// answer is not enough: a peer that hears nothing either repeats what it sent, and that looks
-    /// like an answer.
+    /// Waits until ACKs resume (`true`) or the connection closes (`false`). One ACK is not enough:
+    /// a peer that receives nothing retransmits, which can look like an ACK.
     pub(crate) async fn answers_again(&self) -> bool {
         let (mut answers, mut times) = (self.answers(), 0);
         while self.connection.close_reason().is_none() {

@@ -1,7 +1,7 @@
-//! Serves connections that other hosts begin, each from its first packet to its hello, or to the
-//! end of a join. The door decides who gets a place for that.
+//! Handles inbound connections, from the first packet until the hello or the end of a join, subject
+//! to the pre-authentication limits.
 //!
-//! Until a caller has shown who it is, it may send only little before this node reads it.
+//! Until a caller has authenticated, its flow-control window is kept small.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::wire::endpoint::{
 use crate::wire::hello::{GreetError, HELLO_TIMEOUT, welcome};
 use crate::wire::tls;
 
-/// Connections in all, those of members and others.
+/// Maximum total number of connections, including non-members.
 const CONNECTIONS_MAX: usize = 8192;
 
 /// How long a handshake may take.
@@ -44,7 +44,7 @@ pub(crate) async fn accept(pool: Arc<Pool>, accepting: Accepting) {
             continue;
         }
         let room = endpoint.open_connections() < CONNECTIONS_MAX;
-        // Only members bring packets over a detour.
+        // Only members can send packets through a relay.
         let is_detour = pool.detours.at(incoming.remote_address()).is_some();
         let is_members = || is_detour || pool.gate.is_members(address);
         match door.enter(address, is_members).filter(|_| room) {
@@ -94,7 +94,7 @@ async fn handshake(
     }
 }
 
-/// Gives a peer that is welcome what a member may send at once.
+/// Raises the flow-control limits of an accepted peer to those of a member.
 fn trust(connection: &Connection) {
     connection.set_receive_window(VarInt::from_u32(RECEIVE_WINDOW_BYTES));
     connection.set_max_concurrent_bi_streams(SESSIONS_PER_PEER_MAX.into());
@@ -112,7 +112,7 @@ async fn member(pool: &Arc<Pool>, connection: Connection, peer: NodeId, place: P
         open.prove();
     }
     match welcomed {
-        // The caller only wanted to know who is here, and hangs up.
+        // The caller only wanted our hello and will close the connection.
         Ok(greeted) if greeted.hello.only_looks => {
             if timeout(HELLO_TIMEOUT, connection.closed()).await.is_err() {
                 connection.close(CloseCode::TooSlow.number().into(), b"looked for long enough");
@@ -131,13 +131,12 @@ async fn member(pool: &Arc<Pool>, connection: Connection, peer: NodeId, place: P
             let remote = pool.detours.path(connection.remote_address());
             let (id, peer) = (peer, peer.short());
             match error {
-                // The peer gave this connection up for another one, or stopped, or this node is in
-                // no Data Center.
+                // The peer dropped this connection for another one or stopped, or this node is not
+                // in a cluster.
                 GreetError::Connection(_) | GreetError::Standalone => {
                     tracing::debug!(%peer, %remote, %error, "a peer hung up at the door");
                 }
-                // This node has left its Data Center, and a member that has not heard of that yet
-                // dials it.
+                // This node has left its cluster, and the dialling member does not know that yet.
                 GreetError::RefusedHere(refusal) if refusal.code == RefusalCode::Standalone => {
                     tracing::debug!(%peer, %remote, %refusal, "this node belongs nowhere");
                 }
@@ -152,7 +151,7 @@ async fn member(pool: &Arc<Pool>, connection: Connection, peer: NodeId, place: P
     }
 }
 
-/// Hands a join connection over and sees to it that it ends.
+/// Passes a join connection to its handler and enforces the time limit.
 async fn join(
     pool: &Arc<Pool>,
     door: &Arc<Door>,

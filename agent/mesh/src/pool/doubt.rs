@@ -1,5 +1,5 @@
-//! Looks for answers on a connection, from the moment when something is sent until it is answered,
-//! so an idle connection costs nothing. The rule is [`Look`].
+//! Monitors a connection for ACKs from each send until it is acknowledged, so an idle connection
+//! costs nothing. The policy is [`Look`].
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::Pool;
 use crate::peer::Peer;
 
 impl Pool {
-    /// Something was handed to the connection: makes sure that a task looks for an answer.
+    /// Records a send and makes sure that a task monitors for its ACK.
     pub(crate) fn expect_answer(self: &Arc<Self>, peer: &Arc<Peer>) {
         peer.watch.hand_over();
         if peer.watch.begin_look() {
@@ -20,8 +20,7 @@ impl Pool {
     }
 }
 
-/// Looks until the peer has answered all that was sent. If it does not answer, the connection falls
-/// into doubt.
+/// Runs until all sent data is acknowledged, or marks the connection as suspect on timeout.
 async fn look(pool: Arc<Pool>, peer: Arc<Peer>) {
     let watch = &peer.watch;
     loop {
@@ -30,18 +29,15 @@ async fn look(pool: Arc<Pool>, peer: Arc<Peer>) {
             None => return,
         };
         watch.end_look();
-        // If something was handed over just before `end_look`, no task looks for its answer yet, so
-        // this one looks again.
+        // A send just before the monitor role was released has no monitor yet, so continue.
         if watch.handed_over() == seen || !watch.begin_look() {
             return;
         }
     }
 }
 
-/// Waits until the peer has answered what was handed to the connection, or until QUIC has sent
-/// nothing for a while that asks for an answer. Returns how often something was handed over by
-/// then. `None` if no answer came, so that the connection is in doubt or closed, or if the
-/// connection ended.
+/// Waits until all sent data is acknowledged, or QUIC has sent no ack-eliciting frame for a while.
+/// Returns the send count at that point, or `None` if the connection became suspect or closed.
 async fn until_answered(pool: &Arc<Pool>, peer: &Arc<Peer>) -> Option<u64> {
     let watch = &peer.watch;
     let mut look = Look::new(watch.counts(), pool.now());
@@ -65,7 +61,7 @@ async fn until_answered(pool: &Arc<Pool>, peer: &Arc<Peer>) -> Option<u64> {
         peer.close(CloseCode::Done, "no answer");
         return None;
     }
-    // The next thing that is sent begins a new look.
+    // The next send starts a new monitor.
     watch.end_look();
     pool.counters.doubts.add(1);
     tracing::debug!(peer = %peer.id.short(), path = %peer.path(), "not answered");

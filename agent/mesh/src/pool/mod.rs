@@ -1,13 +1,13 @@
-//! The connections with members: at most one that counts for each, made when they are needed.
+//! The connection pool: at most one active connection per member, dialled on demand.
 //!
-//! The pool alone knows who is connected, who is being dialled and who rests after a failure. Its
-//! table is behind a lock that is held for a few map operations and never while anything waits.
-//! [`peerage_cluster::mesh`] decides, and the pool hands it the time and the draws.
+//! The pool is the only owner of the connection, dial and backoff state. Its lock is held for a few
+//! map operations and never across an await. [`peerage_cluster::mesh`] makes the decisions; the
+//! pool supplies time and randomness.
 //!
-//! `accept` serves callers, and `waiting` holds what waits for a dial. `succession` takes new
-//! connections in. `doubt` finds that no answer comes, `stall` that nothing large arrives, and
-//! `refusing` that a port is closed; `tending` then looks for another path. `relay` carries the
-//! packets of detours.
+//! `accept` serves inbound connections, `pending` buffers data during a dial, and `replace`
+//! installs new connections. `ack_timeout` detects unresponsive paths, `stall` MTU black holes, and
+//! `icmp_refused` closed ports; `path_manager` then looks for another path. `relay` forwards
+//! relayed packets.
 
 pub(super) mod accept;
 mod doubt;
@@ -43,25 +43,22 @@ use super::peer::report::{Counters, Event};
 use super::peer::router::Router;
 use super::wire::hello::{AnyGate, greet};
 
-/// How many dials of each kind may be under way at once; further ones wait their turn. Dials of
-/// nodes without a connection, dials that replace a connection that does not answer, and dials that
-/// only look for a better path have turns of their own, so that many nodes that are down hold up no
-/// rescue.
+/// Maximum number of concurrent dials of each kind. Initial dials, failovers and path upgrades have
+/// separate limits, so that many offline nodes cannot delay a failover.
 pub(super) const DIALS_MAX: usize = 32;
 pub(super) const RESCUES_MAX: usize = 32;
 pub(super) const BETTERMENTS_MAX: usize = 8;
 
-/// How long a handshake takes at most between hosts that are late but alive.
+/// Expected upper bound for a handshake between hosts that are slow but alive.
 const HANDSHAKE_USUAL: Duration = Duration::from_secs(1);
 
-/// Through how many members a node is tried at once.
+/// Maximum number of relays tried at once for a node.
 const DETOURS_TRIED_MAX: usize = 3;
 
-/// How long a node is dialled directly before detours join in, if no other member is known to hear
-/// it.
+/// Delay before relays are tried, if no other member is known to reach the node.
 const DETOURS_AFTER: Duration = Duration::from_secs(2);
 
-/// How a node without a connection is dialled.
+/// Timing for dialling a node that has no connection.
 const DIAL: Pace = Pace { timeout: DIAL_TIMEOUT, detours_after: STAGGER };
 
 pub(super) struct Pool {
@@ -74,17 +71,17 @@ pub(super) struct Pool {
     pub(super) counters: Arc<Counters>,
     pub(super) events: broadcast::Sender<Event>,
     pub(super) detours: Arc<Detours>,
-    /// What was logged about nodes that were not let in.
+    /// Throttles log messages about rejected nodes.
     pub(super) refusals: Lines<(NodeId, String)>,
-    /// From when on the rules count the time.
+    /// The origin of the monotonic time that is passed to the sans-IO core.
     start: Instant,
     patience: Mutex<Patience>,
-    /// By how much this host is slower than it should be: a factor, 1 or more.
+    /// The factor by which this host is running slow, at least 1.
     pub(super) lateness: AtomicU32,
     dials: Semaphore,
     pub(super) rescues: Semaphore,
     pub(super) betterments: Semaphore,
-    /// Wakes the dials that wait for a reason to try detours.
+    /// Wakes the dials that are waiting for a reason to try relays.
     pub(super) detours_due: Notify,
     table: RwLock<Table>,
 }
@@ -96,9 +93,9 @@ pub(super) struct Table {
     pub(super) routes: Routes,
     /// The dials of nodes without a connection.
     dials: HashMap<NodeId, Dial>,
-    /// What became of the last dial of each node that rests.
+    /// The last dial error of each node in backoff.
     errors: HashMap<NodeId, Arc<DialError>>,
-    /// Wakes the task that looks after the path to a peer, if there is one.
+    /// Wakes the path manager task of a peer, if it has one.
     tended: HashMap<NodeId, Arc<Notify>>,
 }
 
@@ -108,19 +105,19 @@ impl Table {
     }
 }
 
-/// One or several of the places for dials.
+/// One or more permits from a dial semaphore.
 pub(super) struct Turn<'t>(Option<SemaphorePermit<'t>>);
 
 impl Turn<'_> {
-    /// Gives back all places but one.
+    /// Releases all permits but one.
     fn keep_one(&mut self) {
         if let Some(held) = &mut self.0 {
             drop(held.split(held.num_permits().saturating_sub(1)));
         }
     }
 
-    /// Does the work that the turn is for. Past a usual handshake time the work only waits for a
-    /// silent host and uses no CPU, so all places but one are given back.
+    /// Runs `work` under this permit. After the usual handshake time, the dial is only waiting for
+    /// a silent host and uses no CPU, so all permits but one are released.
     pub(super) async fn make_room<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         tokio::select! {
@@ -174,8 +171,8 @@ impl Pool {
         self.read().peers.values().cloned().collect()
     }
 
-    /// Sends on the live connection. Without one, begins a dial and lets `outgoing` wait for it,
-    /// unless the node rests. Answers `false` if it was dropped, which is counted.
+    /// Sends on the active connection. Without one, starts a dial and buffers `outgoing`, unless
+    /// the node is in backoff. Returns `false` if the data was dropped, which is counted.
     pub(super) fn send(self: &Arc<Self>, id: NodeId, outgoing: Outgoing) -> bool {
         if let Some((found, bound)) = outgoing.excess() {
             tracing::error!(found, bound, "what was to be sent is over its bound");
@@ -187,7 +184,7 @@ impl Pool {
             return outgoing.leave(&peer);
         }
         let mut table = self.write();
-        // The node may have connected since the first look.
+        // The node may have connected since the check above.
         if let Some(peer) = table.peers.get(&id).cloned() {
             self.expect_answer(&peer);
             return outgoing.leave(&peer);
@@ -201,7 +198,7 @@ impl Pool {
         }
     }
 
-    /// The live connection, or the one that a dial makes. With `on_news`, a rest ends.
+    /// Returns the active connection, dialling if necessary. With `on_news`, skips any backoff.
     pub(super) async fn reach(
         self: &Arc<Self>,
         id: NodeId,
@@ -219,19 +216,18 @@ impl Pool {
         connected.await.unwrap_or(Err(DialError::Stopped))
     }
 
-    /// Begins to dial a node that is not connected, unless it rests.
+    /// Starts dialling a node unless it is connected or in backoff.
     pub(super) fn seek(self: &Arc<Self>, id: NodeId) {
         let mut table = self.write();
         if !table.peers.contains_key(&id) {
-            // Nobody waits for this dial, so its result is not needed here. If it fails, the node
-            // rests.
+            // The result is not needed. A failure starts the backoff.
             let _ = self.dial_in(&mut table, id, false);
         }
     }
 
-    /// As [`Self::seek`], for a node to which a peer wants packets carried. Only a direct connection can
-    /// carry them, so this dial tries no detours. Each detour would make one more member dial, until all
-    /// members dial a node that is dead.
+    /// Like [`Self::seek`], for a node that a peer wants us to relay to. Relaying needs a direct
+    /// connection, so this dial uses no relays. Otherwise each relay would dial in turn, until all
+    /// members dial a dead node.
     pub(super) fn seek_to_carry(self: &Arc<Self>, id: NodeId) {
         let mut table = self.write();
         let is_new = !table.peers.contains_key(&id) && !table.dials.contains_key(&id);
@@ -241,7 +237,7 @@ impl Pool {
         }
     }
 
-    /// The dial of a node that is not connected, begun here if there is none.
+    /// Returns the pending dial of an unconnected node, starting one if there is none.
     pub(super) fn dial_in<'t>(
         self: &Arc<Self>,
         table: &'t mut Table,
@@ -305,12 +301,14 @@ impl Pool {
         self.read().is_over(id, mark)
     }
 
-    /// Connects with a node, directly at its addresses and by detours through other members.
-    /// Detours join in soon if another member is known to hear the node, and later if nothing is
-    /// known. While this host is late and nothing is known, no detours join in, since other hosts
-    /// may be late too, and a node that does not answer is probably slow rather than out of reach.
-    /// The caller says hello only on the connection that is returned: a hello on a connection that
-    /// is then dropped would cost the node the connection that it had before.
+    /// Connects to a node directly or through relays.
+    ///
+    /// Relays are tried early if another member is known to reach the node, and later otherwise.
+    /// Without such a hint, a slow host tries no relays: other hosts may be slow too, so the node
+    /// is probably slow rather than unreachable.
+    ///
+    /// The caller sends a hello only on the returned connection, because a hello on a connection
+    /// that is then dropped would make the node lose its existing one.
     async fn dial_everywhere(
         &self,
         id: NodeId,
@@ -351,14 +349,14 @@ impl Pool {
         }
     }
 
-    /// How long the addresses of a node have to answer if no other member is known to hear it. The
-    /// time is shorter if the last dial failed.
+    /// Returns the delay before relays are tried if no other member is known to reach the node. It
+    /// is shorter after a failed dial.
     fn detours_unheard(&self, id: NodeId) -> Duration {
         let failed = self.read().routes.has_failed(id);
         if failed { self.detours_after() } else { DETOURS_AFTER }
     }
 
-    /// Returns once a reason to try detours holds.
+    /// Waits until `holds` returns true, re-checking whenever relays may have become due.
     async fn until(&self, holds: impl Fn() -> bool) {
         loop {
             let next = self.detours_due.notified();
@@ -369,7 +367,7 @@ impl Pool {
         }
     }
 
-    /// Waits for `wait`, and again as long as this host is late after it.
+    /// Sleeps for `wait`, and repeats as long as this host is running slow.
     async fn in_time(&self, wait: Duration) {
         loop {
             sleep(wait).await;
@@ -395,17 +393,18 @@ impl Pool {
         self.read().routes.is_heard_elsewhere(id)
     }
 
-    /// How long addresses have to answer before detours join in: longer where hosts are slow.
+    /// Returns the delay before relays are tried. It is longer on slow hosts.
     pub(super) fn detours_after(&self) -> Duration {
         self.patience().before_detours(self.lateness.load(Ordering::Relaxed))
     }
 
-    /// How long an answer over this round trip may take.
+    /// Returns the ACK timeout for this round-trip time.
     pub(super) fn patience_with(&self, rtt: Duration) -> Duration {
         self.patience().with(rtt, self.lateness.load(Ordering::Relaxed))
     }
 
-    /// A turn to dial, of `turns` in all. While this host is late, one turn takes several places.
+    /// Acquires a dial permit from a semaphore of size `turns`. On a slow host, each dial takes
+    /// several permits.
     pub(super) async fn turn<'t>(&self, of: &'t Semaphore, turns: usize) -> Turn<'t> {
         let places = || places_of_a_dial(turns, self.lateness.load(Ordering::Relaxed));
         // The semaphore is never closed.
@@ -416,7 +415,7 @@ impl Pool {
         turn
     }
 
-    /// Connects with a node over these ways.
+    /// Races these candidates to connect to a node.
     pub(super) async fn race(
         &self,
         id: NodeId,
@@ -432,7 +431,7 @@ impl Pool {
         self.gate.hello().map(drop).ok_or(DialError::Standalone)
     }
 
-    /// Says hello on a new connection. Once begun, this must not be cancelled.
+    /// Exchanges hellos on a new connection. Not cancel-safe.
     pub(super) async fn greeted(
         &self,
         id: NodeId,
@@ -444,13 +443,13 @@ impl Pool {
         Ok(Peer::new(id, connection, greeted, true, counters, detours))
     }
 
-    /// The addresses of a node, best first.
+    /// Returns a node's addresses, best first.
     pub(super) fn known_addresses(&self, id: NodeId) -> Vec<Address> {
         let roster = self.addresses.of(id);
         self.read().routes.addresses(id, roster)
     }
 
-    /// A few detours to a node, the most promising first.
+    /// Returns a few relay candidates for a node, most promising first.
     pub(super) fn detours_to(&self, id: NodeId, except: Option<NodeId>) -> Vec<Way> {
         let others = self.peers().into_iter().filter(|it| Some(it.id) != except && it.may_carry());
         let others = others.map(|other| other.id).collect();
@@ -459,9 +458,9 @@ impl Pool {
         detours.take(DETOURS_TRIED_MAX).map(Way::Detour).collect()
     }
 
-    /// A dial failed: those who waited for it are told, and the node rests. If the node has
-    /// connected to us meanwhile, it does not rest, and no event is sent. If it came back meanwhile,
-    /// it is dialled once more first.
+    /// Handles a failed dial: notifies the waiters and starts the backoff. Does neither, and sends
+    /// no event, if the node has connected to us in the meantime. If the node was reported back
+    /// during the dial, retries once first.
     fn fail(
         self: &Arc<Self>,
         id: NodeId,
@@ -490,15 +489,15 @@ impl Pool {
         };
         let Some(dial) = table.dials.remove(&id) else { return };
         if dial.is_to_carry {
-            // A detour may still reach the node, so this failure is no evidence against it.
+            // A relay may still reach the node, so this failure is no evidence against it.
             return table.routes.failed_to_carry(id);
         }
         dial.fail(&error, &self.counters);
-        // It may be that nobody listens to events.
+        // There may be no subscribers.
         let _ = self.events.send(Event::Unreachable { peer: id, addresses, error });
     }
 
-    /// Begins no new dials, and tells those who wait for a dial.
+    /// Prevents new dials and fails the pending ones.
     pub(super) fn stop(&self) {
         let mut table = self.write();
         table.stopped = true;
@@ -507,7 +506,7 @@ impl Pool {
         }
     }
 
-    /// The time as the rules count it.
+    /// Returns the monotonic time for the sans-IO core.
     fn now(&self) -> Duration {
         self.start.elapsed()
     }

@@ -1,8 +1,8 @@
-//! Finds out which node is concerned when an address refuses packets.
+//! Maps ICMP port-unreachable errors to nodes.
 //!
-//! A refusal counts against a node only if it comes from the address at which the node is reached
-//! now, or from the only address at which it is being dialled. If one of several addresses refuses,
-//! another may serve.
+//! An error counts against a node only if it is for the node's current address, or for the only
+//! address at which it is being dialled. If one of several addresses refuses, another may still
+//! work.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -18,11 +18,10 @@ use crate::peer::Peer;
 use crate::peer::report::Event;
 use crate::wire::socket::REFUSALS_MAX;
 
-/// How long refusals wait after [`REFUSALS_MAX`] of them, so that a flood of forged ones costs
-/// little.
+/// Pause after every [`REFUSALS_MAX`] errors, which bounds the cost of a flood of forged ones.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Tells of refusals until the socket or the mesh is gone.
+/// Turns ICMP errors into events until the socket or the mesh is dropped.
 pub(crate) async fn follow_refusals(
     pool: Weak<Pool>,
     mut refusals: broadcast::Receiver<SocketAddr>,
@@ -57,7 +56,7 @@ impl Pool {
         });
         for peer in peers.map(|peer| peer.id).chain(dialled) {
             tracing::debug!(peer = %peer.short(), %address, "its port refused");
-            // It may be that nobody listens to events.
+            // There may be no subscribers.
             let _ = self.events.send(Event::Refused { peer, address });
         }
     }

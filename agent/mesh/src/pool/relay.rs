@@ -1,12 +1,11 @@
-//! Sends this node's packets over detours, and carries packets between two other nodes.
+//! Sends this node's packets through relays, and relays packets for other nodes.
 //!
-//! A node carries packets only between two peers that it is connected with directly, so over one
-//! hop. It does so at a bounded rate for each sender, and with a lower priority than its own
-//! messages. A full queue or a slow peer loses packets, as a network would, and QUIC between the
-//! two ends adapts.
+//! A node relays only between two directly connected peers (one hop), with a rate limit per sender
+//! and at a lower priority than its own messages. A full queue or a slow peer causes packet loss,
+//! to which the end-to-end QUIC connection adapts.
 //!
-//! The tasks hold the pool only while they work for it, so that a mesh ends, with its socket, once
-//! nobody holds it any more.
+//! The tasks hold weak references to the pool, so that the mesh and its socket are freed when the
+//! last handle is dropped.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -22,16 +21,16 @@ use super::Pool;
 use crate::paths::detour::Packet;
 use crate::peer::router::Message;
 
-/// Messages about detours that wait to be looked at.
+/// Capacity of the queue of incoming relay messages.
 pub(crate) const INBOX_MAX: usize = 512;
 
-/// How many packets one peer may have carried.
+/// Rate limit for relayed packets per sender.
 const CARRIED: Allowance = Allowance { per_second: 2000.0, burst: 500.0 };
 
-/// How often allowances that are full again are forgotten.
+/// Interval for dropping token buckets that are full again.
 const FORGET_EVERY: Duration = Duration::from_secs(60);
 
-/// Hands the packets that QUIC sends over detours to the members in between, until the mesh ends.
+/// Sends QUIC's outgoing relay packets to their relays, until the mesh ends.
 pub(crate) async fn send_packets(pool: Weak<Pool>, mut packets: mpsc::Receiver<Packet>) {
     while let Some(Packet { detour, bytes }) = packets.recv().await {
         let Some(pool) = pool.upgrade() else { return };
@@ -46,7 +45,7 @@ pub(crate) async fn send_packets(pool: Weak<Pool>, mut packets: mpsc::Receiver<P
     }
 }
 
-/// Serves messages about detours, until the mesh ends.
+/// Handles incoming relay messages until the mesh ends.
 pub(crate) async fn relay(pool: Weak<Pool>, mut messages: mpsc::Receiver<Message>) {
     let mut allowances = Allowances::new(Instant::now());
     while let Some(Message { from, bytes }) = messages.recv().await {
@@ -60,8 +59,8 @@ pub(crate) async fn relay(pool: Weak<Pool>, mut messages: mpsc::Receiver<Message
                 }
             }
             Ok(Detour::Carried { from: peer, packet }) => {
-                // Only members and detours that are known count, so that made-up ids cannot fill
-                // the table of detours.
+                // Accept only known members and paths, so that forged ids cannot fill the relay
+                // table.
                 let known = pool.detours.knows(peer, from) || pool.addresses.of(peer).is_known();
                 if known && peer != pool.own {
                     let packet = bytes.slice_ref(packet);
@@ -78,7 +77,7 @@ pub(crate) async fn relay(pool: Weak<Pool>, mut messages: mpsc::Receiver<Message
     }
 }
 
-/// Carries a packet from one direct peer to another, or says that it cannot.
+/// Forwards a packet between two directly connected peers, or replies that it cannot.
 fn carry(pool: &Arc<Pool>, from: NodeId, to: NodeId, packet: &[u8]) {
     let Some(asker) = pool.peer(from).filter(|asker| asker.path().is_direct()) else { return };
     if let Some(target) = pool.peer(to).filter(|target| target.may_carry()) {
@@ -89,17 +88,17 @@ fn carry(pool: &Arc<Pool>, from: NodeId, to: NodeId, packet: &[u8]) {
         return;
     }
     asker.send_detour(Detour::Cannot { to }.encode());
-    // The target is dialled, so that there may be a connection the next time. If this node cannot
-    // reach it either, that costs one dial, and then the backoff.
+    // Dial the target so that the next attempt may succeed. If it is unreachable from here too,
+    // this costs one dial per backoff period.
     if pool.addresses.of(to).is_known() {
         pool.seek_to_carry(to);
     }
 }
 
-/// How much each peer may have carried now.
+/// Per-peer token buckets for relayed packets.
 struct Allowances {
     start: Instant,
-    /// At most one for each peer; those that are full again are forgotten.
+    /// At most one bucket per peer. Full buckets are pruned.
     left: HashMap<NodeId, Bucket>,
     forgotten: Option<Instant>,
 }
@@ -139,7 +138,7 @@ mod tests {
         let second = start + Duration::from_millis(100);
         let more = (0..10_000).filter(|_| allowances.spend(a, second)).count();
         assert_eq!(more, (CARRIED.per_second / 10.0) as usize);
-        // A peer that sends no more packets is forgotten.
+        // The bucket of an idle peer is pruned.
         assert!(allowances.spend(b, start + FORGET_EVERY * 2));
         assert_eq!(allowances.left.len(), 1);
     }

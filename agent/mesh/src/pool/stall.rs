@@ -1,10 +1,9 @@
-//! Peers to which nothing large gets through. The rule is `peerage_cluster::bulk`.
+//! MTU black-hole detection and recovery. The policy is in `peerage_cluster::bulk`.
 //!
-//! When large data stands still, this node takes back all data that is on its way, by a reset of
-//! the streams. From then on it sends nothing large, and small data one message at a time. So other
-//! nodes do not take the peer for dead, and the peer gets receipts and small changes. A trial now
-//! and then shows when something large arrives again. A session then repairs what was taken back or
-//! not sent, as after a connection that was lost.
+//! When large data stalls, this node resets all in-flight streams, holds back large data and sends
+//! small messages one at a time. The peer is therefore not declared dead, and still gets receipts
+//! and small changes. Periodic probes detect when large packets get through again. A sync session
+//! then repairs the gaps, as after a lost connection.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -23,15 +22,15 @@ use crate::peer::report::Event;
 use crate::wire::frames::kind_byte;
 use crate::wire::gauge::Gauge;
 
-/// How often this node checks whether large data on its way stands still.
+/// Interval for checking whether in-flight large data has stalled.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// How much a trial of something large sends: several full packets, of whatever size.
+/// Size of a large probe: several full packets at any MTU.
 const LARGE_TRIAL_BYTES: usize = 4 * 1024;
 
 impl Peer {
-    /// Sends so many bytes that nobody needs. Answers whether they arrived within `patience`, or,
-    /// for a large trial, whether a full packet was confirmed.
+    /// Sends `bytes` of padding. Returns whether it was acknowledged in time. For a large probe,
+    /// one acknowledged full packet is enough.
     async fn try_out(&self, bytes: usize, patience: Duration) -> bool {
         let Some(gauge) = Gauge::of(&self.connection) else { return true };
         let confirmed = gauge.confirmed();
@@ -44,7 +43,7 @@ impl Peer {
                 && stream.finish().is_ok()
                 && stream.stopped().await.is_ok()
         };
-        // A peer that does not know the kind stops the stream, which tells that it came.
+        // A peer that does not know this stream kind stops the stream, which also proves delivery.
         let arrived = timeout(patience, arrived).await.unwrap_or(false);
         if !arrived {
             take_back(&mut stream);
@@ -58,7 +57,7 @@ impl Peer {
 }
 
 impl Pool {
-    /// Makes sure that a task looks after large data that is on its way to a peer, if there is any.
+    /// Starts a black-hole monitor if large data is in flight to the peer and none is running.
     pub(crate) fn look_at_bulk(self: &Arc<Self>, peer: &Arc<Peer>) {
         let waits = Gauge::of(&peer.connection).is_some_and(|gauge| gauge.waits_since().is_some());
         if waits && peer.bulk.begin_look() {
@@ -66,8 +65,8 @@ impl Pool {
         }
     }
 
-    /// How long large data may stay unconfirmed: as long as it takes to doubt the path as a whole,
-    /// since the failure detector would take a peer for dead in little more than twice the time.
+    /// Returns how long large data may stay unacknowledged. This equals the path's ACK timeout,
+    /// because the failure detector declares a peer dead after little more than twice that time.
     fn bulk_patience(&self, peer: &Peer) -> Duration {
         self.patience_with(peer.connection.rtt())
     }
@@ -80,8 +79,8 @@ async fn look_after(pool: Arc<Pool>, peer: Arc<Peer>) {
     peer.bulk.end_look();
 }
 
-/// Looks until large data on its way arrives or stands still. Answers since when it stands still;
-/// `None` if it arrived, or if the connection ended.
+/// Waits until the in-flight large data is acknowledged or stalls. Returns when the stall began, or
+/// `None` if the data arrived or the connection closed.
 async fn stands_still(pool: &Pool, peer: &Peer) -> Option<Instant> {
     let waits_since = || Some(Instant::from_std(Gauge::of(&peer.connection)?.waits_since()?));
     let (mut watch, start) = (Watch::default(), waits_since()?);
@@ -99,7 +98,7 @@ async fn stands_still(pool: &Pool, peer: &Peer) -> Option<Instant> {
     }
 }
 
-/// Holds back all large data until a large trial arrives, or the connection ends.
+/// Holds back large data until a large probe succeeds or the connection closes.
 async fn hold_back(pool: &Arc<Pool>, peer: &Arc<Peer>, since: Instant) {
     let bulk = &peer.bulk;
     let small_only = |small_only| {
@@ -110,7 +109,8 @@ async fn hold_back(pool: &Arc<Pool>, peer: &Arc<Peer>, since: Instant) {
     };
     bulk.allow(pool.bulk_patience(peer) * 2);
     bulk.hold();
-    // The streams are reset first. Otherwise more large packets would fill the window that is for small ones.
+    // Let the streams reset first. Otherwise more large packets would fill the window meant for
+    // small ones.
     yield_now().await;
     small_only(true);
     pool.counters.stalls.add(1);
@@ -136,7 +136,7 @@ async fn hold_back(pool: &Arc<Pool>, peer: &Arc<Peer>, since: Instant) {
         }
         if trials.failed(since.elapsed(), small) {
             bulk.tell(since);
-            // It may be that nobody listens to events.
+            // There may be no subscribers.
             let _ = pool.events.send(Event::Stalled { peer: peer.id });
             pool.tend(peer.id);
         }
@@ -146,7 +146,7 @@ async fn hold_back(pool: &Arc<Pool>, peer: &Arc<Peer>, since: Instant) {
         }
     }
     if trials.is_first() {
-        // The first trial arrived, so large data got through all the time.
+        // The first probe succeeded, so this was a false alarm.
         pool.patience().widen();
     }
     tracing::debug!(peer = %peer.id.short(), "what is large gets through again");

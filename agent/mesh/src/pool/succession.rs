@@ -1,4 +1,4 @@
-//! Which connection with a node counts where there are several, and how the others end.
+//! Chooses between duplicate connections to a node and retires the others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +14,14 @@ use crate::peer::Peer;
 use crate::peer::report::{DisconnectReason, Event};
 use crate::peer::router::deliver;
 
-/// A superseded connection stays open until nothing came on it for this long, so that what is under
-/// way on it arrives; and this long at most.
+/// A superseded connection is closed after being idle for this long, so that in-flight data can
+/// arrive, but after [`RETIREMENT_MAX`] at the latest.
 const RETIREMENT: Duration = Duration::from_secs(1);
 const RETIREMENT_MAX: Duration = Duration::from_secs(15);
 
 impl Pool {
-    /// Takes in a connection that passed the hello, and settles which one counts if there are two.
+    /// Adds a connection that has completed the hello. If there already is one, decides which stays
+    /// active.
     pub(crate) fn install(self: &Arc<Self>, new: Peer) {
         let new = Arc::new(new);
         let mut table = self.write();
@@ -49,7 +50,7 @@ impl Pool {
         let (peer, hello) = (new.id, new.hello.clone());
         match (precedence, old) {
             (None, _) | (_, None) => {
-                // It may be that nobody listens to events.
+                // There may be no subscribers.
                 let _ = self.events.send(Event::Connected { peer, hello });
             }
             (Some(Precedence::Restart), Some(old)) => {
@@ -90,8 +91,8 @@ impl Pool {
         });
     }
 
-    /// Closes a superseded connection when what is under way on it has had time to arrive, or when
-    /// the peer lost the other one, too.
+    /// Closes a superseded connection once it has drained, or once the active connection is lost
+    /// too.
     fn retire(self: &Arc<Self>, peer: Arc<Peer>) {
         self.counters.duplicates.add(1);
         let pool = self.clone();
@@ -129,8 +130,8 @@ impl Pool {
         let restarted = reason == DisconnectReason::Reset;
         let _ = self.events.send(Event::Disconnected { peer: peer.id, reason });
         if restarted {
-            // A reset comes from an agent that is up again, so it is dialled at once. If that
-            // fails, whoever needs the peer dials it later.
+            // A stateless reset means that the agent is up again, so dial it immediately. If that
+            // fails, it is dialled later on demand.
             let _ = self.dial_in(&mut table, peer.id, true);
         }
     }

@@ -1,9 +1,9 @@
-//! Looks after the paths of connections: moves a connection away from a path that does not answer,
-//! and back to the best path that does.
+//! The path manager: fails a connection over from an unresponsive path, and upgrades it to the best
+//! working path.
 //!
-//! To change the path, this node makes a new connection, whose hello names the connection that it
-//! replaces. The old connection stays until the new one stands. One task does this for each peer
-//! that needs it; a peer that answers on its best path needs none.
+//! To change paths, this node opens a new connection whose hello names the connection that it
+//! replaces. The old one stays open until the new one is established. There is one task per peer
+//! that needs it, and none for a responsive peer on its best path.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,15 +21,15 @@ use crate::paths::dial::{DialError, Pace};
 use crate::paths::ways::Way;
 use crate::peer::Peer;
 
-/// How long one attempt to reach a peer that does not answer may take. The connection that replaces
-/// the old one should be there within two seconds of the first packet that was lost.
+/// Timeout for one failover attempt. The goal is a replacement connection within two seconds of the
+/// first lost packet.
 const RESCUE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How better paths are dialled. Nothing that is sent waits for them.
+/// Timing for path upgrade dials. No traffic waits for them.
 const BETTERMENT: Pace = Pace { timeout: Duration::from_secs(3), detours_after: Duration::ZERO };
 
 impl Pool {
-    /// Wakes the task that looks after the path to a peer, or starts it if the path needs it.
+    /// Wakes the peer's path manager task, or starts it if the path needs attention.
     pub(crate) fn tend(self: &Arc<Self>, id: NodeId) {
         self.tend_in(&mut self.write(), id);
     }
@@ -47,14 +47,14 @@ impl Pool {
         }
     }
 
-    /// The members' addresses may have changed.
+    /// Re-evaluates all paths, because member addresses may have changed.
     pub(crate) fn review(self: &Arc<Self>) {
         for peer in self.peers() {
             self.tend(peer.id);
         }
     }
 
-    /// Another member, `through`, heard the peer while the peer did not answer this node.
+    /// Records that member `through` reached a peer that did not respond to this node.
     pub(crate) fn heard_through(self: &Arc<Self>, id: NodeId, through: NodeId) {
         match self.peer(id) {
             Some(peer) => self.expect_answer(&peer),
@@ -64,8 +64,8 @@ impl Pool {
         self.detours_due.notify_waiters();
     }
 
-    /// The member in between cannot carry packets to the peer. A connection that leads through this
-    /// member is doubted at once.
+    /// Handles a relay's report that it cannot reach the peer. A connection through that relay
+    /// becomes suspect immediately.
     pub(crate) fn refused_detour(self: &Arc<Self>, id: NodeId, through: NodeId) {
         self.detours.refuse(id, through);
         let peer = self.peer(id);
@@ -75,7 +75,7 @@ impl Pool {
         }
     }
 
-    /// The node is known to be back: it rests no longer.
+    /// Clears the backoff of a node that is known to be back.
     pub(crate) fn forgive(&self, id: NodeId) {
         let mut table = self.write();
         table.routes.forgive(id);
@@ -84,8 +84,8 @@ impl Pool {
         }
     }
 
-    /// The caller believes that the peer is dead. Its connection is closed now if it is in doubt,
-    /// or else as soon as it falls into doubt, so that the next thing that is sent dials anew.
+    /// Marks the peer as presumed dead. Its connection is closed as soon as it is suspect, so that
+    /// the next send dials again.
     pub(crate) fn abandon(&self, id: NodeId) {
         let Some(peer) = self.peer(id) else { return };
         peer.watch.abandon(true);
@@ -99,8 +99,8 @@ impl Pool {
         table.routes.want(peer.id, peer.condition(), self.addresses.of(peer.id), known)
     }
 
-    /// The peer, what its path needs, and how often in a row its paths were lost. `None` if the
-    /// path needs nothing, and then no task looks after it any more.
+    /// Returns the peer, the action that its path needs, and the number of consecutive path
+    /// failures. If no action is needed, deregisters the path manager task and returns `None`.
     fn wanting(&self, id: NodeId) -> Option<(Arc<Peer>, Want, u32)> {
         let mut table = self.write();
         let peer = table.peers.get(&id).filter(|_| !table.stopped);
@@ -113,8 +113,8 @@ impl Pool {
         }
     }
 
-    /// Says hello on a new connection and puts it in the place of the old one. Answers whether that
-    /// worked.
+    /// Exchanges hellos on a new connection and replaces the old one with it. Returns whether that
+    /// succeeded.
     async fn replace(
         self: &Arc<Self>,
         old: &Arc<Peer>,
@@ -127,7 +127,7 @@ impl Pool {
         match greeted {
             Ok(new) => {
                 if old.is_doubted() && new.path() == old.path() {
-                    // The new connection uses the same path, so the doubt was unfounded.
+                    // The same path works, so the ACK timeout was a false alarm.
                     self.patience().widen();
                 }
                 self.install(new);
@@ -141,8 +141,8 @@ impl Pool {
         }
     }
 
-    /// Looks for another path to a peer that does not answer. Answers whether the peer is reached
-    /// again, on another path or on the old one.
+    /// Looks for another path to an unresponsive peer. Returns whether the peer is reachable again,
+    /// on a new path or the old one.
     async fn rescue(self: &Arc<Self>, old: &Arc<Peer>, not_through: Option<NodeId>) -> bool {
         let other_path = async {
             let mut turn = self.turn(&self.rescues, RESCUES_MAX).await;
@@ -162,7 +162,7 @@ impl Pool {
         self.replace(old, reached).await
     }
 
-    /// All ways to a peer except the path in use.
+    /// Returns all candidates for a peer except the current path.
     fn wider_ways(&self, peer: &Peer) -> Vec<Way> {
         let path = peer.path();
         let ways = self.other_ways(peer, path.between());
@@ -172,8 +172,8 @@ impl Pool {
     fn other_ways(&self, old: &Peer, not_through: Option<NodeId>) -> Vec<Way> {
         let addresses = self.known_addresses(old.id).into_iter().map(Way::from);
         let detours = self.detours_to(old.id, not_through);
-        // While a peer is reached by a detour, its direct paths are tried all the time and do not
-        // answer, so other detours come first.
+        // For a relayed peer, the direct paths are already being retried without success, so try
+        // other relays first.
         match not_through {
             Some(_) => detours.into_iter().chain(addresses).collect(),
             None => addresses.chain(detours).collect(),
@@ -181,7 +181,7 @@ impl Pool {
     }
 }
 
-/// Looks after the path to a peer until it needs nothing.
+/// Manages a peer's path until no action is needed.
 async fn look_after(pool: Arc<Pool>, id: NodeId, wake: Arc<Notify>) {
     let mut attempts = Attempts::default();
     while let Some((peer, want, falls)) = pool.wanting(id) {
@@ -221,7 +221,7 @@ async fn look_after(pool: Arc<Pool>, id: NodeId, wake: Arc<Notify>) {
     }
 }
 
-/// Returns when the peer does not answer any more.
+/// Waits until the connection becomes suspect.
 async fn more_urgent(peer: &Peer, wake: &Notify) {
     loop {
         wake.notified().await;

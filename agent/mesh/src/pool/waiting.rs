@@ -1,4 +1,4 @@
-//! What waits for a dial: callers that asked for the connection, and what is to leave by it.
+//! Pending dials, with their waiters and buffered outgoing data.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use crate::peer::outbox::OUTBOX_BYTES_MAX;
 use crate::peer::report::Counters;
 use crate::wire::frames::PREFIX_BYTES;
 
-/// Datagrams and messages that wait for a dial; the oldest is dropped first. Frames are bounded by
-/// [`OUTBOX_BYTES_MAX`] instead, as in the outbox that they move to: a gap in them costs a repair.
+/// Maximum number of datagrams and messages buffered during a dial; the oldest is dropped first.
+/// Frames are limited by [`OUTBOX_BYTES_MAX`] instead, because a gap in them requires a repair.
 const WAITING_MAX: usize = 16;
 
-/// What is to be sent once there is a connection.
+/// Data to send to a peer.
 pub(crate) enum Outgoing {
     Datagram(Bytes),
     Message(StreamKind, Bytes),
@@ -26,13 +26,13 @@ pub(crate) enum Outgoing {
 
 type Waiter = oneshot::Sender<Result<Arc<Peer>, DialError>>;
 
-/// A dial under way, and the callers that wait for it.
+/// A dial in progress, with its waiters and buffered data.
 #[derive(Default)]
 pub(crate) struct Dial {
-    /// Tells this dial from a later one of the same node.
+    /// Identity token that distinguishes this dial from a later one to the same node.
     pub(crate) mark: Arc<()>,
     pub(crate) waiters: Vec<Waiter>,
-    /// Whether this node dials only to carry packets of other nodes.
+    /// Whether this dial is only for relaying other nodes' packets.
     pub(crate) is_to_carry: bool,
     short: VecDeque<Outgoing>,
     frames: Vec<Bytes>,
@@ -49,11 +49,11 @@ impl Outgoing {
         true
     }
 
-    /// The length and the bound, if this is longer than its bound: the peer would stop the stream
-    /// of such a message, and close the connection over such a frame.
+    /// Returns the length and the limit if the payload is oversized. The peer would stop the stream
+    /// of such a message, and close the connection for such a frame.
     pub(crate) fn excess(&self) -> Option<(usize, usize)> {
         let (found, bound) = match self {
-            // QUIC knows the bound of datagrams, which depends on the path.
+            // QUIC enforces the datagram limit, which depends on the path.
             Self::Datagram(_) => return None,
             Self::Message(kind, bytes) => (bytes.len(), kind.frame_bytes_max()),
             Self::Frame(bytes) => (bytes.len(), StreamKind::Push.frame_bytes_max()),
@@ -99,7 +99,7 @@ impl Dial {
             outgoing.leave(peer);
         }
         for waiter in self.waiters {
-            // A caller that gave up waiting needs no answer.
+            // The caller may have stopped waiting.
             let _ = waiter.send(Ok(peer.clone()));
         }
     }

@@ -1,4 +1,4 @@
-//! A network that can be cut while meshes run on it: single addresses, and single directions.
+//! Fault injection for the test network: blocked addresses, one-way partitions and MTU limits.
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, IoSliceMut};
@@ -13,7 +13,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 
 use crate::Underlay;
 
-/// What is cut now. Packets that would pass a cut vanish. Nodes are told apart by their ports.
+/// The active faults. Affected packets are dropped silently. Nodes are identified by their ports.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Cuts {
     state: Arc<Mutex<State>>,
@@ -22,41 +22,41 @@ pub(super) struct Cuts {
 #[derive(Debug, Default)]
 struct State {
     addresses: HashSet<SocketAddr>,
-    /// From port, to port.
+    /// Blocked (source port, destination port) pairs.
     directions: HashSet<(u16, u16)>,
-    /// The largest packet that passes from port to port.
+    /// Maximum packet size per (source port, destination port).
     widths: HashMap<(u16, u16), usize>,
 }
 
 impl Cuts {
-    /// The same underlay, on a network that can be cut.
+    /// Wraps an underlay so that these faults apply to it.
     pub(super) fn under(&self, underlay: Underlay) -> Underlay {
         let socket = Arc::new(CutSocket { socket: underlay.socket, cuts: self.clone() });
         Underlay { socket, ..underlay }
     }
 
-    /// Nothing reaches the address or leaves from it.
+    /// Drops all packets to and from the address.
     pub(super) fn cut_address(&self, address: SocketAddr) {
         self.state.lock().unwrap().addresses.insert(address);
     }
 
-    /// Nothing from one node reaches the other.
+    /// Drops all packets from `from` to `to`.
     pub(super) fn cut_one_way(&self, from: SocketAddr, to: SocketAddr) {
         self.state.lock().unwrap().directions.insert((from.port(), to.port()));
     }
 
-    /// Nothing larger than so many bytes of UDP passes from one node to the other.
+    /// Drops packets from `from` to `to` whose UDP payload exceeds `bytes`.
     pub(super) fn narrow_one_way(&self, from: SocketAddr, to: SocketAddr, bytes: usize) {
         self.state.lock().unwrap().widths.insert((from.port(), to.port()), bytes);
     }
 
-    /// Nothing passes between the two.
+    /// Drops all packets between the two nodes.
     pub(super) fn cut_between(&self, a: SocketAddr, b: SocketAddr) {
         self.cut_one_way(a, b);
         self.cut_one_way(b, a);
     }
 
-    /// Nothing is cut any more.
+    /// Removes all faults.
     pub(super) fn heal(&self) {
         *self.state.lock().unwrap() = State::default();
     }

@@ -1,4 +1,4 @@
-//! Two nodes that cannot reach each other, and others in between.
+//! Relaying between two nodes that cannot reach each other directly.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use super::paths::{frames_pass, path};
 use super::*;
 use crate::wire::endpoint::endpoint;
 
-/// The design says two seconds; the rest is for a machine that runs many tests at once.
+/// The design target is two seconds; the rest is slack for a loaded test machine.
 const MOVED_WITHIN: Duration = Duration::from_secs(6);
 
 #[tokio::test]
@@ -42,7 +42,7 @@ async fn two_that_cannot_reach_each_other_talk_through_a_third_and_directly_when
     soon(write_frame(&mut session.send, b"answer", 100)).await.unwrap();
     assert_eq!(soon(read_frame(&mut recv, 100)).await.unwrap().unwrap(), "answer");
 
-    // c carried all of that, and nothing of it was delivered at c.
+    // c relayed all of this without receiving any of it itself.
     assert!(c.mesh.totals().carried > 50, "{:?}", c.mesh.totals());
     assert!(c.datagrams.try_recv().is_err() && c.messages.try_recv().is_err());
     assert!(c.frames.try_recv().is_err() && c.sessions.try_recv().is_err());
@@ -124,14 +124,15 @@ async fn one_that_does_not_reach_the_other_says_so_and_the_next_is_asked() {
     meet(&useful, &[&a, &b]).await;
     world.cuts.cut_between(a.address(), b.address());
     world.cuts.cut_between(useless.address(), b.address());
-    // That holds even if `useless` seems to be the member that hears b.
+    // This holds even if `useless` is the suggested relay.
     a.mesh.heard_through(b.id, useless.id);
     soon(a.mesh.connect(b.id)).await.unwrap();
     assert_eq!(path(&a, &b), Some(Path::Through(useful.id)));
     assert_eq!(useless.mesh.totals().carried, 0);
 }
 
-/// Each member that was asked to carry asked three more. All of 300 dialled a dead node, without end.
+/// If relays recruited further relays, the requests would cascade until all members dial a dead
+/// node endlessly.
 #[tokio::test]
 async fn a_member_that_is_asked_to_carry_tries_detours_only_when_it_needs_the_node_itself() {
     let world = World::default();
@@ -158,7 +159,7 @@ async fn a_member_that_is_asked_to_carry_tries_detours_only_when_it_needs_the_no
     assert_eq!(events.filter(|event| matches!(event, Event::Unreachable { .. })).count(), 0);
 
     ask_to_carry().await;
-    // This dial is then past the time at which it would have tried detours.
+    // Wait past the point at which this dial would have tried relays.
     tokio::time::sleep(2 * c.mesh.pool.detours_after()).await;
     soon(c.mesh.connect(b.id)).await.unwrap();
     assert_eq!((path(&c, &b), c.mesh.totals().dials_failed), (Some(Path::Through(d.id)), 1));
@@ -168,7 +169,7 @@ async fn a_member_that_is_asked_to_carry_tries_detours_only_when_it_needs_the_no
 async fn nothing_is_carried_over_two_hops_or_for_those_who_are_no_members() {
     let world = World::default();
     let (a, b, c, d) = (world.member(1), world.member(2), world.member(3), world.member(4));
-    // a - c - d - b would be a way, with two nodes in between.
+    // The only route is a - c - d - b, which needs two relays.
     meet(&c, &[&a, &d]).await;
     meet(&d, &[&b]).await;
     for (one, other) in [(&a, &b), (&a, &d), (&b, &c)] {
@@ -177,10 +178,10 @@ async fn nothing_is_carried_over_two_hops_or_for_those_who_are_no_members() {
     soon(a.mesh.connect(d.id)).await.unwrap();
     assert_eq!(path(&a, &d), Some(Path::Through(c.id)));
     assert!(matches!(soon(a.mesh.connect(b.id)).await, Err(DialError::Unreachable { .. })));
-    // c may have found a detour to b by now, but it carries nothing for others over a detour.
+    // c may have a relayed connection to b by now, but does not relay over it.
     assert!(!a.mesh.is_connected(b.id) && !b.mesh.is_connected(a.id));
 
-    // c says that a packet is from a node that nobody knows.
+    // c claims that a packet comes from an unknown node.
     let (stranger, at_c) = (NodeId([9; 32]), c.mesh.pool.peer(a.id).unwrap());
     let claim = peerage_cluster::wire::Detour::Carried { from: stranger, packet: b"let me in" };
     let seen = a.mesh.totals().messages_in;
@@ -205,7 +206,7 @@ async fn a_flood_over_a_detour_is_bounded_and_holds_up_nobody() {
         at_a.send_detour(carry.encode());
     }
     assert!(a.mesh.totals().carried_dropped > 10_000, "{:?}", a.mesh.totals());
-    // A message from a to c itself passes, and so do frames from a to b over the detour.
+    // A direct message from a to c still arrives, and so do relayed frames from a to b.
     a.mesh.send_message(c.id, StreamKind::Vitals, Bytes::from_static(b"mine"));
     assert_eq!(soon(c.messages.recv()).await.unwrap().bytes, "mine");
     frames_pass(&a, &mut b, 1, MOVED_WITHIN).await;
@@ -227,7 +228,7 @@ async fn one_of_a_version_without_detours_is_not_asked_to_carry() {
     assert_eq!(path(&a, &b), Some(Path::Through(new.id)));
 }
 
-/// The test itself is the member in between, and looks at the packets that it carries.
+/// The test acts as the relay and inspects the packets that it forwards.
 #[tokio::test]
 async fn whoever_carries_sees_nothing_of_what_is_said() {
     let [mut a, mut b] = [1, 2].map(|number| {

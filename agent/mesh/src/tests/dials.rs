@@ -1,4 +1,4 @@
-//! Whom a node dials, how many at once, and how long it rests after a failure.
+//! Dialling: key checks, concurrency limits and backoff.
 
 use peerage_cluster::mesh::{BACKOFF_MAX, BACKOFF_MIN, DIAL_TIMEOUT};
 
@@ -15,7 +15,7 @@ async fn another_key_at_the_address_is_refused_at_the_handshake() {
     assert_eq!((at, found), (Path::Direct(address), c.id));
     assert_eq!(c.mesh.totals().connections, 0);
 
-    // A second address that is right is found behind the wrong one.
+    // A correct second address is still tried after the wrong one.
     world.place(b.id, vec![address, b.address()]);
     soon(a.mesh.connect(b.id)).await.unwrap();
     assert_eq!(a.mesh.peer(b.id).unwrap().path, Path::Direct(b.address()));
@@ -25,7 +25,7 @@ async fn another_key_at_the_address_is_refused_at_the_handshake() {
 async fn a_host_that_is_late_makes_few_connections_at_once() {
     let world = World::default();
     let a = world.member(1);
-    // Nobody reads what comes there, so a dial waits for its answer.
+    // This socket is never read, so dials to it hang.
     let silent = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let others: Vec<NodeId> = (10..20).map(|n| Keypair::from_seed([n; 32]).node_id()).collect();
     a.mesh.slow_down(7);
@@ -79,12 +79,12 @@ async fn a_node_that_fails_rests_longer_each_time_and_a_connection_ends_the_rest
         if addresses == [other.address().into()])
     );
 
-    // An explicit connect does not wait for the rest.
+    // An explicit connect skips the backoff.
     world.place(b.id, vec![b.address()]);
     let _ = a.mesh.open(b.id, StreamKind::Sync).await;
     soon(a.mesh.connect(b.id)).await.unwrap();
 
-    // The rest also ends when the node that was not reached connects to a itself.
+    // An inbound connection from the node also ends the backoff.
     let c = world.member(4);
     world.place(c.id, vec![other.address()]);
     soon(async {
@@ -105,7 +105,8 @@ async fn a_node_that_fails_rests_longer_each_time_and_a_connection_ends_the_rest
     soon(a.mesh.open(c.id, StreamKind::Sync)).await.unwrap();
 }
 
-/// A dial from the time in which a member was dead failed after its restart. The member was suspected.
+/// A dial that started while a member was down can fail after its restart. That must not make the
+/// member suspect.
 #[tokio::test]
 async fn a_dial_that_began_before_a_node_came_back_does_not_count_against_it() {
     let world = World::default();

@@ -1,4 +1,4 @@
-//! What members exchange: datagrams, messages, frames and sessions, each within its bound.
+//! Datagrams, messages, frames and sessions between members, and their limits.
 
 use peerage_cluster::wire::StreamCode;
 use quinn::VarInt;
@@ -77,7 +77,7 @@ async fn a_stream_of_an_unknown_kind_is_refused_and_nothing_else() {
     a.mesh.send_datagram(b.id, Bytes::from_static(b"goes on"));
     assert_eq!(soon(b.datagrams.recv()).await.unwrap().bytes, "goes on");
 
-    // A push stream cannot go on after a frame that is over its bound.
+    // An oversized frame on a push stream closes the connection.
     let mut push = connection.open_uni().await.unwrap();
     push.write_all(&[StreamKind::Push.byte(), 0xff, 0xff, 0xff, 0xff]).await.unwrap();
     assert_eq!(closed_with(&connection).await, CloseCode::Protocol);

@@ -1,4 +1,4 @@
-//! Who is let in, and what hellos tell of clocks.
+//! The hello exchange: peer authentication and clock offset measurement.
 
 use super::*;
 
@@ -15,8 +15,7 @@ async fn a_clock_that_is_ahead_is_seen_from_both_sides() {
     assert!((-6000..=-4000).contains(&behind), "{behind}");
 }
 
-/// A node that was just joining kept the hello of another waiting. The clock of one of them then
-/// seemed to be off by the length of the wait.
+/// A joining node delays incoming hellos. The delay must not be mistaken for clock skew.
 #[tokio::test]
 async fn the_clocks_in_hellos_that_were_kept_waiting_are_not_compared() {
     let world = World::default();
@@ -42,13 +41,13 @@ async fn a_stranger_is_refused_with_the_cause_and_its_streams_reach_nobody() {
     assert_eq!(refusal.evidence, vec![ByteBuf::from(b"evidence".to_vec())]);
     assert_eq!(*stranger.gate.refused.lock().unwrap(), vec![(a.id, refusal)]);
 
-    // The stranger now sends at once, without waiting for an answer.
+    // The non-member now sends data without waiting for the response.
     let connection = stranger.raw(&a).await;
     connection.send_datagram(Bytes::from_static(b"early")).unwrap();
     let hello = stranger.gate.hello().unwrap().encode();
     let (mut send, _recv) = connection.open_bi().await.unwrap();
     write_frame(&mut send, &hello, usize::MAX).await.unwrap();
-    // A caller may open no more streams until it is welcome, and the stranger never is.
+    // A caller cannot open more streams until it is accepted, which never happens here.
     assert!(soon(connection.open_uni()).await.is_err());
     assert!(soon(connection.open_bi()).await.is_err());
     assert_eq!(closed_with(&connection).await, CloseCode::Refused);

@@ -1,5 +1,5 @@
-//! Tests of the mesh over real QUIC on loopback, with a gate in memory. This file holds the world
-//! that the tests share; each story has a file of its own.
+//! Mesh tests over real QUIC on loopback, with an in-memory gate. This file holds the shared
+//! fixtures.
 
 mod cuts;
 mod detours;
@@ -33,7 +33,7 @@ use tokio::time::{Instant, timeout};
 use super::wire::tls;
 use super::*;
 
-/// How long anything here may take; far above what it does take.
+/// A generous timeout for any wait in these tests.
 const BOUND: Duration = Duration::from_secs(10);
 
 const QUEUE: usize = 64;
@@ -42,7 +42,7 @@ const LOCAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHO
 
 const SESSIONS_WAITING: usize = 4;
 
-/// All nodes of a test, who is a member, and where they are.
+/// The test network: its members, their addresses, and injected faults.
 #[derive(Default, Clone)]
 struct World {
     members: Arc<Mutex<HashSet<NodeId>>>,
@@ -136,20 +136,20 @@ impl Node {
         self.mesh.local_address().unwrap()
     }
 
-    /// A connection to a node past the handshake, on which nothing was said.
+    /// Opens a connection that has completed the TLS handshake but sent no hello.
     async fn raw(&self, to: &Self) -> quinn::Connection {
         let dialler = &self.mesh.pool.dialler;
         soon(dialler.race(to.id, ALPN_MEMBER, &[to.address().into()])).await.unwrap()
     }
 }
 
-/// A roster in memory.
+/// A gate with an in-memory roster.
 struct TestGate {
     hello: Mutex<Option<Hello>>,
     members: Arc<Mutex<HashSet<NodeId>>>,
     refused: Mutex<Vec<(NodeId, Refusal)>>,
     settles_in: Mutex<Duration>,
-    /// The address from which each node spoke last.
+    /// The last source address of each node.
     heard: Mutex<HashMap<NodeId, SocketAddr>>,
 }
 
@@ -166,7 +166,7 @@ impl Gate for TestGate {
     }
 
     fn hello(&self) -> Option<Hello> {
-        // In these tests the stored `wall_ms` tells how far the clock of the node is ahead.
+        // In these tests the stored `wall_ms` is the node's clock offset.
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
         let mut hello = self.hello.lock().unwrap().clone()?;
         hello.wall_ms += now.as_millis() as u64;

@@ -1,10 +1,10 @@
-//! Paths that take small packets and lose all large ones.
+//! MTU black holes: paths that deliver small packets and drop large ones.
 
 use super::*;
 
 const NARROW_BYTES: usize = 1100;
 
-/// Two members. The first has found that nothing large gets through to the second.
+/// Returns two members, of which the first has detected a black hole towards the second.
 async fn held_back(world: &World) -> (Node, Node) {
     let (a, mut b) = (world.member(1), world.member(2));
     soon(a.mesh.connect(b.id)).await.unwrap();
@@ -35,8 +35,8 @@ async fn one_probe_finds_that_a_path_takes_the_packets_of_ethernet() {
     assert_eq!(path().sent_plpmtud_probes - path().lost_plpmtud_probes, 1);
 }
 
-/// All frames were dropped, even small receipts. So no other node heard that a write was on the
-/// disk of this node.
+/// Small frames such as receipts must still be sent, or no other node learns that a write is on
+/// this node's disk.
 #[tokio::test]
 async fn small_frames_arrive_in_order_where_nothing_large_does() {
     let world = World::default();
@@ -58,7 +58,7 @@ async fn small_frames_arrive_in_order_where_nothing_large_does() {
     assert_eq!(soon(b.frames.recv()).await.unwrap().bytes, large);
 }
 
-/// Small messages that were lost were sent again together, in one packet that was large.
+/// Otherwise QUIC would retransmit several lost small messages in one large packet.
 #[tokio::test]
 async fn one_small_message_at_a_time_is_on_its_way_where_nothing_large_arrives() {
     let world = World::default();

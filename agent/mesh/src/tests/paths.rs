@@ -1,11 +1,11 @@
-//! Paths that break, and heal, between two nodes with several addresses.
+//! Failover and path upgrades between two nodes with several addresses.
 
 use super::*;
 
-/// The design says two seconds; the rest is for a machine that runs many tests at once.
+/// The design target is two seconds; the rest is slack for a loaded test machine.
 const MOVED_WITHIN: Duration = Duration::from_secs(5);
 
-/// How often something is sent while a path breaks.
+/// Interval between sends while waiting for a failover.
 const SEND_EVERY: Duration = Duration::from_millis(20);
 
 #[tokio::test]
@@ -98,7 +98,7 @@ async fn both_ends_that_dial_anew_at_once_end_on_one_connection() {
 async fn a_node_that_comes_back_elsewhere_is_found_where_it_said_in_its_hello() {
     let world = World::default();
     let (a, b) = (world.member(1), world.member(2));
-    // The address of b in the roster leads nowhere, but b knows where a is.
+    // b's roster address is unreachable, but b knows a's address.
     let nowhere = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 9), 9));
     world.place(b.id, vec![nowhere]);
     world.cuts.cut_address(nowhere);
@@ -139,7 +139,7 @@ async fn one_that_is_held_to_be_dead_is_let_go_unless_it_answers() {
     .await;
     a.mesh.abandon(b.id);
     until("it is let go", || !a.mesh.is_connected(b.id)).await;
-    // The network heals, and the rest after a failed dial is over within seconds.
+    // The network heals, and the dial backoff expires within seconds.
     let _ = soon(a.mesh.open(b.id, StreamKind::Sync)).await;
     world.cuts.heal();
     until("it is reached again", || {
@@ -148,7 +148,7 @@ async fn one_that_is_held_to_be_dead_is_let_go_unless_it_answers() {
     })
     .await;
 
-    // b may be held to be dead before its connection is in doubt.
+    // b may be presumed dead before its connection is suspect.
     a.mesh.abandon(b.id);
     world.cuts.cut_between(a.address(), b.address());
     until("it is let go when it does not answer", || {
@@ -159,7 +159,7 @@ async fn one_that_is_held_to_be_dead_is_let_go_unless_it_answers() {
 }
 
 impl World {
-    /// A node on all addresses of the loopback, known by two of them.
+    /// Starts a node on the wildcard address that advertises two loopback addresses.
     fn of_two_addresses(&self, number: u8) -> Node {
         let node = self.start(number, (Ipv4Addr::UNSPECIFIED, 0).into(), 1);
         let port = node.address().port();
@@ -175,7 +175,7 @@ impl World {
     }
 }
 
-/// How one node reaches another.
+/// Returns the current path from one node to another.
 pub(super) fn path(from: &Node, to: &Node) -> Option<Path> {
     from.mesh.peer(to.id).map(|peer| peer.path)
 }

@@ -1,5 +1,4 @@
-//! Which connection counts if two nodes dial each other or one starts again, and how a connection
-//! ends.
+//! Duplicate connections after simultaneous dials or a restart, and close reasons.
 
 use super::*;
 use crate::wire::hello::greet;
@@ -10,7 +9,7 @@ async fn simultaneous_dials_end_in_one_connection_on_both_sides() {
     let pairs: Vec<_> =
         (0..24).map(|n| (world.member(2 * n + 1), world.member(2 * n + 2))).collect();
     for (a, b) in &pairs {
-        // Neither waits for the other, and something is under way on each.
+        // Both nodes dial at once, each with data queued.
         assert!(a.mesh.push(b.id, Bytes::from_static(b"from a")));
         assert!(b.mesh.push(a.id, Bytes::from_static(b"from b")));
     }
@@ -22,8 +21,8 @@ async fn simultaneous_dials_end_in_one_connection_on_both_sides() {
         until("one connection is left", || open(&a) == 1 && open(&b) == 1).await;
         let (at_a, at_b) = (a.mesh.peer(b.id).unwrap(), b.mesh.peer(a.id).unwrap());
         assert_ne!(at_a.dialled, at_b.dialled, "they hold the same one");
-        // A node that finds the connection of the other before it has said hello gives up its own
-        // dial. Only four connections in all show that both dials met.
+        // A node drops its own dial if the other's connection arrives before its hello. The dials
+        // really raced only if there were four connections in total.
         if a.mesh.totals().connections + b.mesh.totals().connections == 4 {
             raced += 1;
             assert_eq!(at_a.dialled, a.id < b.id, "the lower key's dial is kept");
@@ -35,7 +34,7 @@ async fn simultaneous_dials_end_in_one_connection_on_both_sides() {
             assert!(node.events.try_recv().is_err(), "a superseded connection is no event");
         }
     }
-    // On a busy host most pairs find the other's connection there before they say hello.
+    // On a busy host most pairs do not race.
     assert!(raced > 0, "none of 24 pairs dialled each other at once");
 }
 
@@ -51,7 +50,7 @@ fn a_peer_that_was_killed_and_restarts_on_its_port_is_reached_again_at_once() {
     let b = theirs.block_on(async { world.member(2) });
     let (id, address) = (b.id, b.address());
     ours.block_on(soon(a.mesh.connect(id))).unwrap();
-    // A runtime that is torn down sends nothing more, as a killed process does not.
+    // Dropping the runtime simulates a kill: nothing more is sent.
     drop(b);
     theirs.shutdown_timeout(BOUND);
     assert!(a.mesh.is_connected(id));
@@ -97,7 +96,7 @@ async fn a_later_start_replaces_a_connection_and_an_earlier_one_does_not() {
     soon(b.mesh.connect(a.id)).await.unwrap();
     until("a knows b", || a.mesh.is_connected(b.id)).await;
 
-    // The same key from another socket: first as a later start, then as an earlier one.
+    // The same key from another socket: first with a later boot number, then an earlier one.
     let again = world.start(2, LOCAL, 7);
     soon(again.mesh.connect(a.id)).await.unwrap();
     until("the later start counts", || a.mesh.peer(b.id).is_some_and(|p| p.boot == 7)).await;

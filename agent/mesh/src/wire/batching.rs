@@ -1,29 +1,29 @@
-//! When several packets go to the kernel in one call (UDP segmentation offload, see udp(7)).
+//! Decides when to use UDP segmentation offload (GSO, see udp(7)).
 //!
-//! That saves most of what a large transfer costs. But a connection that has sent one batch keeps a
-//! buffer of 14 kB for good, and handshakes would give one to each. So packets go in batches only while
-//! the socket sends many full ones.
+//! GSO saves most of the cost of a large transfer. But a connection that has sent one batch keeps a
+//! 14 kB buffer permanently, and handshakes would trigger that for every connection. GSO is
+//! therefore enabled only while the socket sends many full packets.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// A packet is full if it is larger than those of a handshake.
+/// Size of a handshake packet. Larger packets count as full.
 const HANDSHAKE_BYTES: usize = 1200;
 
-/// What a full packet adds to the load. Each other one, such as an acknowledgement, takes one away.
+/// Load added per full packet. Every other packet, such as an ACK, subtracts one.
 const FULL_WEIGHT: u8 = 2;
 
-/// From which load on packets go in batches, and how high the load gets.
+/// Load at which batching starts.
 const BATCHING_LOAD: u8 = 64;
 const LOAD_MAX: u8 = 128;
 
-/// How many of the latest packets of a socket were full.
+/// Tracks the share of full packets among a socket's recent sends.
 #[derive(Debug, Default)]
 pub(crate) struct Batching {
     load: AtomicU8,
 }
 
 impl Batching {
-    /// Notes a packet of this size, or a batch of such packets.
+    /// Records a sent packet, or batch of packets, of this size.
     pub(crate) fn note(&self, packet_bytes: usize) {
         let load = self.load.load(Ordering::Relaxed);
         let load = match packet_bytes > HANDSHAKE_BYTES {
@@ -33,7 +33,7 @@ impl Batching {
         self.load.store(load, Ordering::Relaxed);
     }
 
-    /// Whether packets go in batches now.
+    /// Whether batching is currently enabled.
     pub(crate) fn is_on(&self) -> bool {
         self.load.load(Ordering::Relaxed) >= BATCHING_LOAD
     }

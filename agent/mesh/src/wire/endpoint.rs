@@ -1,9 +1,9 @@
-//! The UDP socket under the mesh, real or simulated, and the QUIC endpoint on it.
+//! The real or simulated UDP socket under the mesh, and its QUIC endpoint.
 //!
-//! One socket serves as server and client, so one port is all that a firewall must let in. The
-//! endpoint's stateless-reset key and connection ids derive from the node's key: a node that was
-//! killed and started again recognises the connections of its former life and resets them at the
-//! first packet, so its peers need not wait for a timeout.
+//! One socket acts as both server and client, so a firewall has to open only one port. The
+//! stateless-reset key and the connection ids are derived from the node key. After a crash and
+//! restart, a node therefore recognizes its old connections and resets them at the first packet, so
+//! peers need not wait for a timeout.
 
 use std::fmt;
 use std::io;
@@ -27,86 +27,87 @@ use super::timer::QuicRuntime;
 use super::tls::Identity;
 use crate::door::Open;
 
-/// How long a connection may be silent before both sides forget it. QUIC does not keep it alive:
-/// the failure detector visits each kept member well within this time.
+/// QUIC idle timeout. There are no keep-alives: the failure detector probes each member of the
+/// active view well within this time.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// What the kernel is asked to buffer in each direction: a burst of all peers at once.
+/// Requested kernel buffer size per direction, enough for a burst from all peers.
 const SOCKET_BUFFER_BYTES: usize = 2 * 1024 * 1024;
 
-/// Sessions that a peer may have open with us at once. quinn keeps room for each of these and of the
-/// streams below, used or not: 17 to 34 bytes.
+/// Maximum number of concurrent inbound sessions per peer. quinn preallocates 17 to 34 bytes for
+/// each allowed session and stream.
 pub(crate) const SESSIONS_PER_PEER_MAX: u32 = 96;
 
-/// Messages of a peer that may be under way to us at once, its push stream included.
+/// Maximum number of concurrent inbound unidirectional streams per peer: its messages and its push
+/// stream.
 pub(crate) const STREAMS_IN_PER_PEER_MAX: u32 = 64;
 
-/// Datagrams that wait in each direction of a connection.
+/// Datagram buffer size per connection and direction.
 const DATAGRAM_BUFFER_BYTES: usize = 64 * 1024;
 
-/// What a peer may send on one stream before we read it.
+/// Receive window per stream.
 const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 
-/// What a peer may send on all streams before we read it.
+/// Receive window per connection.
 pub(crate) const RECEIVE_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 
-/// How many streams a caller may open, and how many bytes it may send, before it has shown that it
-/// is a member: enough for a hello, or for a request to join and for the message that the joiner is
-/// ready.
+/// Stream limit and receive window of an unauthenticated caller: enough for a hello, or for a join
+/// request and the joiner's ready message.
 const UNPROVEN_STREAMS_MAX: u32 = 1;
 const UNPROVEN_WINDOW_BYTES: u32 = 16 * 1024;
 
-/// How many bytes we keep that a peer has not acknowledged.
+/// Maximum unacknowledged bytes per connection.
 const SEND_WINDOW_BYTES: u64 = 4 * 1024 * 1024;
 
-/// The guess before the first measurement: hosts of one Data Center are near each other, and a
-/// first packet that is lost is sent again after three times this.
+/// Initial RTT estimate, low because the hosts of a cluster are close together. A lost first packet
+/// is retransmitted after three times this.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
-/// The least step in the search for the largest packet. It is more than half of the way from 1,200 to
-/// 1,452 bytes, so the first probe has the full size, and on Ethernet it is the only one. Where it is
-/// lost, 1,325 bytes are tried, which pass most tunnels.
+/// Minimum step of the MTU search. It exceeds half the distance from 1,200 to 1,452 bytes, so the
+/// first probe has the full size and is the only one on Ethernet. If it is lost, 1,325 bytes are
+/// tried, which fit most tunnels.
 const MTU_STEP_BYTES: u16 = 127;
 
-/// The least time between two stateless resets. After a restart all peers wait for one at the same
-/// moment, before they welcome the new start; with quinn's 20 ms, 32 of them needed a second. A reset
-/// answers only one of the [`ConnectionIds`], and is smaller than the packet that it answers, so it
-/// amplifies nothing (RFC 9000, section 10.3.3).
+/// Minimum interval between stateless resets. After a restart all peers need a reset at once before
+/// they accept the new boot; with quinn's default of 20 ms, 32 peers took a second. There is no
+/// amplification risk: a reset is sent only for valid [`ConnectionIds`] and is smaller than the
+/// packet that triggered it (RFC 9000, section 10.3.3).
 const BETWEEN_RESETS: Duration = Duration::ZERO;
 
-/// Handshakes that wait to be looked at.
+/// Maximum number of handshakes waiting to be accepted.
 const INCOMING_MAX: usize = 1024;
 
-/// How many bytes may arrive for one handshake that waits, and for all of them.
+/// Buffer limits for waiting handshakes: per handshake and in total.
 const INCOMING_BYTES: u64 = 64 * 1024;
 const INCOMING_BYTES_ALL: u64 = 4 * 1024 * 1024;
 
-/// Binds a socket to an address: [`Underlay::bind`], or what a simulation has for it.
+/// A function that binds a socket: [`Underlay::bind`] or a simulated equivalent.
 pub type Bind = Arc<dyn Fn(SocketAddr) -> io::Result<Underlay> + Send + Sync>;
 
-/// What the mesh stands on. [`Underlay::bind`] makes a real one; a simulation fills in its own.
+/// The network and runtime under the mesh. [`Underlay::bind`] creates a real one; simulations
+/// supply their own.
 #[derive(Clone)]
 pub struct Underlay {
     /// Sends and receives UDP packets.
     pub socket: Arc<dyn AsyncUdpSocket>,
-    /// Where the socket tells which address refused a packet.
+    /// The channel on which the socket reports ICMP port-unreachable errors.
     pub refusals: Refusals,
     /// Time and tasks for QUIC.
     pub runtime: Arc<dyn Runtime>,
     /// Whether to probe for larger packets than 1200 bytes. Needs a socket that does not fragment.
     pub mtu_discovery: bool,
-    /// Seeds QUIC's own randomness, for a run that replays; the operating system's if `None`.
+    /// Seed for QUIC's RNG, for reproducible runs. `None` uses the operating system's RNG.
     pub rng_seed: Option<[u8; 32]>,
-    /// Resolves the names among addresses to IP addresses.
+    /// The DNS resolver.
     pub names: Resolver,
 }
 
 impl Underlay {
-    /// Binds a real socket. An IPv6 wildcard also takes IPv4; where the host has no IPv6, an IPv6
-    /// wildcard becomes the IPv4 one. Needs tokio's runtime.
+    /// Binds a real socket. An IPv6 wildcard is dual-stack, and falls back to the IPv4 wildcard if
+    /// the host has no IPv6. Needs a tokio runtime.
     ///
     /// # Errors
-    /// What the kernel says, such as `AddrInUse`.
+    /// A socket error, such as `AddrInUse`.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         let socket = match bound(address) {
             Err(error) if address.ip().is_unspecified() && no_ipv6(&error) && address.is_ipv6() => {
@@ -126,10 +127,10 @@ impl Underlay {
         })
     }
 
-    /// Where the socket is bound, with the port that the kernel chose.
+    /// Returns the bound address, including a kernel-assigned port.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// A socket error.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
         self.socket.local_addr()
     }
@@ -141,7 +142,7 @@ impl fmt::Debug for Underlay {
     }
 }
 
-/// The settings of connections that other hosts begin.
+/// The configuration for inbound connections.
 #[derive(Debug, Clone)]
 pub(crate) struct Accepting {
     server: ServerConfig,
@@ -149,8 +150,8 @@ pub(crate) struct Accepting {
 }
 
 impl Accepting {
-    /// The settings of one connection. They hold `open`, so that the connection counts as open
-    /// until QUIC has forgotten it and drops its settings.
+    /// Returns the config for one connection. It owns `open`, so the connection is counted until
+    /// QUIC frees it and drops the config.
     pub(crate) fn one(&self, open: Arc<Open>) -> Arc<ServerConfig> {
         let mut transport = unproven(transport(self.mtu_discovery));
         transport.congestion_controller_factory(Arc::new(Gauged::holding(open)));
@@ -160,8 +161,7 @@ impl Accepting {
     }
 }
 
-/// The endpoint of this node, the transport settings that its dials use, and those of connections
-/// that others begin.
+/// Creates this node's endpoint. Also returns the configs for outbound and inbound connections.
 pub(crate) fn endpoint(
     underlay: Underlay,
     keypair: &Keypair,
@@ -190,7 +190,7 @@ pub(crate) fn endpoint(
     Ok((endpoint, Arc::new(transport(mtu_discovery)), accepting))
 }
 
-/// The settings of connections that other hosts began, until the caller has shown who it is.
+/// Restricts a transport config for callers that have not authenticated yet.
 fn unproven(mut config: TransportConfig) -> TransportConfig {
     config
         .max_concurrent_bidi_streams(UNPROVEN_STREAMS_MAX.into())
@@ -199,7 +199,7 @@ fn unproven(mut config: TransportConfig) -> TransportConfig {
     config
 }
 
-/// How connections behave; without `mtu_discovery` they send packets of 1200 bytes at most.
+/// Returns the QUIC transport config. Without `mtu_discovery`, packets are at most 1200 bytes.
 pub(crate) fn transport(mtu_discovery: bool) -> TransportConfig {
     let mut probing = MtuDiscoveryConfig::default();
     probing.minimum_change(MTU_STEP_BYTES);
@@ -224,7 +224,7 @@ fn connection_ids(keypair: &Keypair) -> ConnectionIds {
     ConnectionIds::new(&derived(keypair, b"peerage connection ids 2"))
 }
 
-/// A secret of 32 bytes for one purpose that is the same at every start of this node.
+/// Derives a 32-byte secret for `purpose` from the node key, so it is stable across restarts.
 fn derived(keypair: &Keypair, purpose: &[u8]) -> [u8; 32] {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &keypair.seed());
     hmac::sign(&key, purpose).as_ref().try_into().expect("SHA-256 makes 32 bytes")

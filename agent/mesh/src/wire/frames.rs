@@ -1,8 +1,7 @@
-//! What streams consist of: a first byte that tells the kind, and frames, which are a length of four
-//! bytes, big endian, then as many bytes.
+//! Stream framing: one kind byte, then frames with a four-byte big-endian length prefix.
 //!
-//! The length is checked before anything is allocated for it, and the buffer grows with what has
-//! arrived, so that a peer that announces a long frame and sends little of it costs little memory.
+//! The length is checked before allocating, and the buffer grows as data arrives, so a peer that
+//! announces a long frame and sends little of it costs little memory.
 
 use std::io;
 
@@ -11,22 +10,23 @@ use peerage_cluster::wire::StreamKind;
 use quinn::{ConnectionError, WriteError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// How many bytes precede a frame.
+/// Size of the length prefix.
 pub(crate) const PREFIX_BYTES: usize = 4;
 
-/// How much is allocated ahead of what has arrived: so many bytes, or so many times as much as has arrived.
+/// Buffer growth step: this many bytes, or [`STEP_TIMES`] times the bytes received, whichever is
+/// larger.
 const STEP_BYTES: usize = 64 * 1024;
 const STEP_TIMES: usize = 4;
 
-/// Why a frame was not read or written. The stream is of no use afterwards.
+/// Why reading or writing a frame failed. The stream is unusable afterwards.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
-    /// The frame is over the bound; nothing of it was read or written.
+    /// The frame exceeds the size limit; none of it was read or written.
     #[error("a frame of {found} bytes, more than the {bound} that are allowed")]
     TooLong {
         /// The length of the frame.
         found: usize,
-        /// What is allowed.
+        /// The size limit.
         bound: usize,
     },
     /// The stream ended within a frame.
@@ -46,7 +46,7 @@ pub(crate) enum OpenError {
     Stream(#[from] WriteError),
 }
 
-/// The first byte of a stream, without an allocation.
+/// Returns a stream's kind byte without allocating.
 pub(crate) fn kind_byte(kind: StreamKind) -> Bytes {
     static BYTES: [u8; 256] = {
         let mut bytes = [0; 256];
@@ -61,7 +61,7 @@ pub(crate) fn kind_byte(kind: StreamKind) -> Bytes {
     Bytes::from_static(&BYTES[at..=at])
 }
 
-/// Appends a frame to a buffer. The caller has checked that it is within its bound.
+/// Appends a frame to a buffer. The caller must have checked its size.
 pub(crate) fn put_frame(buffer: &mut BytesMut, frame: &[u8]) {
     buffer.put_slice(&prefix(frame));
     buffer.put_slice(frame);
@@ -71,10 +71,10 @@ fn prefix(frame: &[u8]) -> [u8; PREFIX_BYTES] {
     u32::try_from(frame.len()).expect("bounds of frames are far below 4 GiB").to_be_bytes()
 }
 
-/// Writes one frame of at most `bound` bytes. The stream is left open.
+/// Writes one frame of at most `bound` bytes and leaves the stream open.
 ///
 /// # Errors
-/// [`FrameError::TooLong`] before anything is written; otherwise what the stream says.
+/// [`FrameError::TooLong`] before anything is written, or a stream error.
 pub async fn write_frame<S>(stream: &mut S, frame: &[u8], bound: usize) -> Result<(), FrameError>
 where
     S: AsyncWrite + Unpin,
@@ -87,10 +87,10 @@ where
     stream.write_all(frame).await.map_err(FrameError::Stream)
 }
 
-/// Reads one frame of at most `bound` bytes; `None` where the stream ended before one began.
+/// Reads one frame of at most `bound` bytes. Returns `None` if the stream ends at a frame boundary.
 ///
 /// # Errors
-/// [`FrameError`]; what was read of an unfinished frame is lost.
+/// [`FrameError`]; a partially read frame is lost.
 pub async fn read_frame<S>(stream: &mut S, bound: usize) -> Result<Option<Bytes>, FrameError>
 where
     S: AsyncRead + Unpin,

@@ -1,9 +1,8 @@
-//! Looks into QUIC, and tells whether full packets arrive.
+//! A congestion controller wrapper that observes whether full-size packets are acknowledged.
 //!
-//! QUIC tells only its congestion control how large the packets were that were confirmed. So this
-//! module keeps the usual congestion control (CUBIC, RFC 9438) as it is, passes on what QUIC tells
-//! it, and notes that on the way. It changes one thing: while only small data is left to send, the
-//! window has a lower bound.
+//! quinn reports the size of acknowledged packets only to the congestion controller, so this module
+//! wraps CUBIC (RFC 9438) and records the callbacks. The only change in behaviour is a minimum
+//! window while only small data is being sent.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,22 +16,22 @@ use quinn_proto::RttEstimator;
 
 use crate::door::Open;
 
-/// The lower bound of the window while only small data is left to send. Large packets that were
-/// lost count as on their way until a timer ends, which runs longer each time while nothing is
-/// confirmed. Without this bound, small data would wait for that timer.
+/// Minimum congestion window while only small data is being sent. Lost large packets count as in
+/// flight until a timer with growing backoff expires, which would otherwise block small data.
 const SMALL_WINDOW: u64 = 32 * 1024;
 
-/// Makes the controllers of connections whose full packets are counted.
+/// Factory for the observing congestion controller.
 #[derive(Debug, Default)]
 pub(crate) struct Gauged {
     cubic: Arc<CubicConfig>,
-    /// Never read: QUIC drops the factory with the connection, and that ends its count.
+    /// Held only for its `Drop`: QUIC drops the factory with the connection, which releases the
+    /// pre-authentication count.
     _open: Option<Arc<Open>>,
 }
 
 impl Gauged {
-    /// For one connection that another host begins. It counts as open for as long as QUIC keeps
-    /// this.
+    /// Creates a factory for one inbound connection. It holds `open` for as long as QUIC keeps the
+    /// connection.
     pub(crate) fn holding(open: Arc<Open>) -> Self {
         Self { _open: Some(open), ..Self::default() }
     }
@@ -45,37 +44,37 @@ impl ControllerFactory for Gauged {
     }
 }
 
-/// What is known of the full packets of a path.
+/// The acknowledgement state of a path's full-size packets.
 #[derive(Debug, Default)]
 pub(crate) struct Gauge {
-    /// When the first full packet was sent after the last one that was confirmed.
+    /// When the first full packet after the last acknowledged one was sent.
     waits_since: Mutex<Option<Instant>>,
     confirmed: AtomicU64,
     /// Whether a packet was lost since then.
     lost: AtomicBool,
-    /// Whether large data was taken back, so that only small data is left to send.
+    /// Whether large data has been cancelled, so that only small data is being sent.
     small_only: AtomicBool,
 }
 
 impl Gauge {
-    /// The gauge of the path that a connection is on.
+    /// Returns the observer of the connection's current path.
     pub(crate) fn of(connection: &Connection) -> Option<Arc<Self>> {
         let controller = connection.congestion_state().into_any().downcast::<GaugedCubic>();
         controller.ok().map(|controller| controller.gauge)
     }
 
-    /// Since when full packets are on their way and none of them was confirmed.
+    /// Returns since when full packets have been in flight without any being acknowledged.
     pub(crate) fn waits_since(&self) -> Option<Instant> {
         *self.lock()
     }
 
-    /// How many full packets were confirmed.
+    /// Returns the number of acknowledged full packets.
     pub(crate) fn confirmed(&self) -> u64 {
         self.confirmed.load(Ordering::Relaxed)
     }
 
-    /// Stops waiting for the full packets that were sent before. Their data was taken back, or they
-    /// were part of a handshake, which ends without a confirmation of each packet.
+    /// Stops waiting for the full packets sent so far: their streams were reset, or they belonged
+    /// to the handshake, in which not every packet is acknowledged.
     pub(crate) fn forget(&self) {
         *self.lock() = None;
     }
@@ -99,9 +98,9 @@ impl Gauge {
         self.lost.store(true, Ordering::Relaxed);
     }
 
-    /// Some packets were confirmed, and `in_flight` bytes are still on their way. QUIC tells one
-    /// size for all packets that it hands to the kernel at once, so several small packets look like
-    /// a large one. Once everything that was sent has been confirmed, nothing waits any more.
+    /// Handles the end of a batch of ACKs. quinn reports one size for a whole GSO batch, so several
+    /// small packets can look like a large one. If nothing is in flight and nothing was lost, no
+    /// full packet is outstanding.
     fn left(&self, in_flight: u64) {
         if in_flight == 0 && !self.lost.load(Ordering::Relaxed) {
             self.forget();
@@ -215,7 +214,7 @@ mod tests {
         assert_eq!((gauge.waits_since(), gauge.confirmed()), (None, 1));
     }
 
-    /// Two datagrams of 1,000 bytes that left together counted as a full packet that never arrived.
+    /// Two 1,000-byte datagrams in one batch must not count as a full packet that never arrives.
     #[test]
     fn small_packets_that_left_together_do_not_wait_once_all_is_confirmed() {
         let (gauge, start) = (Gauge::default(), Instant::now());
@@ -227,7 +226,7 @@ mod tests {
         gauge.left(0);
         assert_eq!((gauge.waits_since(), gauge.confirmed()), (None, 0));
 
-        // A packet that was lost is on its way no longer, and has not arrived either.
+        // A lost packet is no longer in flight, but has not arrived either.
         gauge.sent(start, 2_000);
         gauge.lost();
         gauge.left(0);

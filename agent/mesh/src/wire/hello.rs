@@ -1,8 +1,7 @@
-//! The exchange of hellos at the start of a connection between members, which decides who may be a
-//! peer.
+//! The hello exchange that authorizes a connection between members.
 //!
-//! TLS proves that the other side holds its key; each side then asks its [`Gate`] whether that key
-//! is welcome. Nothing of the connection reaches the router before both gates have said yes.
+//! TLS proves that the other side holds its key; each side then asks its [`Gate`] whether to accept
+//! that key. No data reaches the router until both gates have accepted.
 
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
@@ -23,34 +22,32 @@ use tokio::time::Instant;
 
 use super::frames::{FrameError, read_frame, write_frame};
 
-/// How long the exchange may take, from the end of the handshake.
+/// Timeout for the exchange, from the end of the TLS handshake.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The clocks in a hello and in its answer are compared only if the hello waited at most this long
-/// beyond its way. A longer wait would look like a clock that is off. This bound is well below the
-/// deviation of clocks that causes a warning.
+/// Maximum delay of a hello, beyond its transit time, for which the clocks are still compared. A
+/// longer delay would look like clock skew. The limit is well below the skew that causes a warning.
 const SAMPLE_WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// How long the connection of a refused peer stays open, so that it can read why.
+/// How long a rejected peer's connection stays open, so that it can read the reason.
 const REFUSAL_LINGER: Duration = Duration::from_secs(1);
 
-/// Decides who may be a peer, and speaks for this node.
+/// Authorizes peers and supplies this node's hello.
 pub trait Gate: Send + Sync + 'static {
-    /// Returns once it is settled what this node says of itself. While this node is joining, the
-    /// other members know of its admission a moment before it does. A member that dials it in that
-    /// moment is kept waiting, for the time of a hello exchange at most, rather than refused.
+    /// Waits until this node's hello is final. Other members learn of a joiner's admission just
+    /// before the joiner does, so their dials are delayed, up to the hello timeout, instead of
+    /// being rejected.
     fn settled(&self) -> impl Future<Output = ()> + Send {
         async {}
     }
 
-    /// What this node says of itself now; `None` while it is in no Data Center, when it neither
-    /// dials nor accepts members. Called for every connection: the wall clock in it is compared
-    /// with the peer's.
+    /// Returns this node's current hello, or `None` if it is not in a cluster and so neither dials
+    /// nor accepts members. Called for every connection, because the hello carries the wall clock.
     fn hello(&self) -> Option<Hello>;
 
-    /// Whether a node that proved its key, and speaks from the address `remote`, may be a peer.
-    /// This checks the Data Center, the membership and its proof, and whether the node is the only
-    /// one with its key. The version was checked before.
+    /// Decides whether to accept a node that has proved its key and connects from `remote`. Checks
+    /// the cluster, the membership proof and for duplicate identities. The protocol version has
+    /// already been checked.
     fn judge(
         &self,
         peer: NodeId,
@@ -58,19 +55,18 @@ pub trait Gate: Send + Sync + 'static {
         remote: SocketAddr,
     ) -> impl Future<Output = Verdict> + Send;
 
-    /// A peer that this node dialled refused this node. The evidence in the refusal is not verified
+    /// Called when a dialled peer rejects this node. The evidence in the refusal is not verified
     /// yet.
     fn refused(&self, peer: NodeId, refusal: Refusal);
 
-    /// Whether some member is known to be reached at this address. A caller from there is let in
-    /// even when strangers have used up the places that they may have.
+    /// Whether this is a known address of a member. Such callers can use reserved slots when
+    /// unauthenticated peers have taken the others.
     fn is_members(&self, _address: IpAddr) -> bool {
         false
     }
 }
 
-/// The gate of a mesh that only dials, on the join protocol: it says nothing of this node, and lets
-/// nobody in.
+/// A gate that rejects all peers and has no hello, for a mesh that only dials the join protocol.
 #[derive(Debug, Clone, Copy)]
 pub struct Closed;
 
@@ -113,12 +109,12 @@ impl<G: Gate> Gate for Arc<G> {
     }
 }
 
-/// What the [`Gate`] says of a peer.
+/// The decision of a [`Gate`] about a peer.
 #[derive(Debug, Clone)]
 pub enum Verdict {
-    /// It is a member.
+    /// The peer is accepted as a member.
     Welcome,
-    /// It is not let in, and is told this refusal.
+    /// The peer is rejected and is sent this refusal.
     Refuse(Refusal),
 }
 
@@ -163,18 +159,18 @@ impl<G: Gate> AnyGate for G {
     }
 }
 
-/// What the exchange told of the peer.
+/// The result of a successful hello exchange.
 #[derive(Debug)]
 pub(crate) struct Greeted {
     pub(crate) hello: Arc<Hello>,
-    /// How far the peer's wall clock is ahead of ours, exact to [`SAMPLE_WAIT_MAX`] and half a
-    /// round trip; `None` if one of the two hellos had to wait for longer.
+    /// How far the peer's wall clock is ahead of ours, accurate to [`SAMPLE_WAIT_MAX`] plus half a
+    /// round trip. `None` if a hello was delayed for longer.
     pub(crate) clock_ahead_ms: Option<i64>,
-    /// The connection that the dialler gives up for this one.
+    /// The id of the connection that the dialler is replacing with this one.
     pub(crate) supersedes: Option<u64>,
 }
 
-/// Why the exchange did not end well. The connection is closed.
+/// Why the hello exchange failed. The connection is closed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum GreetError {
     #[error("this node is in no Data Center")]
@@ -208,8 +204,8 @@ impl From<DecodeError> for GreetError {
     }
 }
 
-/// The dialler's side: says hello, and judges the answer. `supersedes` names the connection with
-/// the peer that this one is made in place of.
+/// Runs the dialler's side: sends the hello and authorizes the response. `supersedes` is the id of
+/// the connection that this one replaces.
 pub(crate) async fn greet(
     connection: &Connection,
     peer: NodeId,
@@ -239,7 +235,7 @@ pub(crate) async fn greet(
     result
 }
 
-/// Says hello on a new connection, and reads the answer.
+/// Sends a hello on a new connection and reads the response.
 pub(crate) async fn say_hello(connection: &Connection, ours: &Hello) -> Result<Answer, GreetError> {
     let (mut send, mut recv) = connection.open_bi().await?;
     write_frame(&mut send, &ours.encode(), HELLO_BYTES_MAX).await?;
@@ -247,7 +243,7 @@ pub(crate) async fn say_hello(connection: &Connection, ours: &Hello) -> Result<A
     Ok(Answer::decode(&answer)?)
 }
 
-/// The acceptor's side: reads the hello, judges it, answers.
+/// Runs the acceptor's side: reads the hello, authorizes it and responds.
 pub(crate) async fn welcome(
     connection: &Connection,
     peer: NodeId,
@@ -268,8 +264,8 @@ pub(crate) async fn welcome(
             (Ok(_), Some(_)) if peer == key.node_id() => {
                 refuse(RefusalCode::DuplicateIdentity, "this node has the same identity")
             }
-            // The gate is asked even if this node is in no Data Center: its refusal then tells how
-            // this node came to be out of its last one.
+            // Ask the gate even if this node is not in a cluster: its refusal explains how this
+            // node left the last one.
             (Ok(theirs), _) => judged(connection, peer, theirs, gate).await,
         };
         match (verdict, theirs, ours) {
@@ -278,11 +274,11 @@ pub(crate) async fn welcome(
                 let starts = ours.start().zip(theirs.beside);
                 let word = starts.map(|(own, other)| TwinWord::sign(key, own, other));
                 let answer = Answer::Hello(Hello { word, ..ours }).encode();
-                // The peer may send more as soon as it reads that it is welcome, so its limits are
-                // raised before the answer is sent.
+                // Raise the limits first, since the peer may send more as soon as it reads the
+                // response.
                 trust(connection);
                 write_frame(&mut send, &answer, HELLO_BYTES_MAX).await?;
-                // An error would only say that the stream has ended already.
+                // This fails only if the stream is already closed.
                 let _ = send.finish();
                 let supersedes = theirs.supersedes;
                 Ok(Greeted { hello: Arc::new(theirs), clock_ahead_ms, supersedes })
@@ -327,15 +323,15 @@ fn refuse(code: RefusalCode, message: impl Into<String>) -> Verdict {
     Verdict::Refuse(Refusal::new(code, message))
 }
 
-/// How far the peer's clock is ahead of ours, if it was read `later_ms` after ours; `None` if the
-/// hello waited for longer than [`SAMPLE_WAIT_MAX`] beyond that.
+/// Returns how far the peer's clock is ahead of ours, given that it was read `later_ms` after ours.
+/// Returns `None` if `waited` exceeds [`SAMPLE_WAIT_MAX`].
 fn clock_ahead_ms(ours: &Hello, theirs: &Hello, later_ms: i64, waited: Duration) -> Option<i64> {
     let ahead = i128::from(theirs.wall_ms) - i128::from(ours.wall_ms) - i128::from(later_ms);
     let ahead = ahead.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
     (waited <= SAMPLE_WAIT_MAX).then_some(ahead)
 }
 
-/// How long a packet takes to the peer, as far as QUIC has measured.
+/// Returns the one-way delay to the peer, estimated as half the RTT.
 fn way_ms(connection: &Connection) -> i64 {
     i64::try_from(connection.rtt().as_millis() / 2).unwrap_or(i64::MAX)
 }

@@ -1,25 +1,26 @@
-//! The connection ids of this node: random bytes, and a tag by which each start of the node knows them.
+//! QUIC connection ids: a random nonce plus a MAC tag, so that the node recognizes its ids across
+//! restarts.
 //!
-//! Whoever sends a packet with such an id, and no connection has it, gets the id's reset token. That
-//! token would end a later connection with the same id (RFC 9000, section 21.11). So there must be too
-//! many ids to collect their tokens, and nobody else must be able to make them. quinn's
-//! `HashedConnectionIdGenerator` has only 2^24 ids, and its tag can be forged.
+//! A packet with a valid but unused id is answered with that id's stateless-reset token, which
+//! could kill a later connection with the same id (RFC 9000, section 21.11). The ids must therefore
+//! be unforgeable and too numerous to collect. quinn's `HashedConnectionIdGenerator` has only 2^24
+//! ids, and its tag can be forged.
 
 use std::time::Duration;
 
 use quinn_proto::{ConnectionId, ConnectionIdGenerator, InvalidCid};
 use ring::hmac;
 
-/// An id has eight bytes, as quinn's own have. The rest after the nonce is the tag.
+/// Length of an id, the same as quinn's default. The bytes after the nonce are the tag.
 const ID_BYTES: usize = 8;
 const NONCE_BYTES: usize = 5;
 
-/// Makes the ids, and recognises them. One guessed id in 2^24 has the right tag.
+/// Generates and validates connection ids. A guessed id is valid with probability 2^-24.
 #[derive(Clone)]
 pub(super) struct ConnectionIds(hmac::Key);
 
 impl ConnectionIds {
-    /// The ids of the node that has this secret.
+    /// Creates a generator keyed by the node's secret.
     pub(super) fn new(secret: &[u8; 32]) -> Self {
         Self(hmac::Key::new(hmac::HMAC_SHA256, secret))
     }

@@ -1,4 +1,4 @@
-//! What is below a connection with a member: the socket, QUIC, TLS, the frames and the hello.
+//! The transport layers: the socket, QUIC, TLS, framing and the hello exchange.
 
 mod batching;
 pub(super) mod endpoint;

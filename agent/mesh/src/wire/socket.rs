@@ -1,13 +1,11 @@
-//! The real UDP socket under the mesh, which also hears which addresses refuse packets.
+//! The real UDP socket under the mesh, which also reports ICMP port-unreachable errors.
 //!
-//! A process that died on a living host leaves a closed port behind, and the host answers what is
-//! sent there with an ICMP message (RFC 1122, section 4.1.3.1; RFC 4443, section 3.1). Linux queues
-//! these for a socket that asks (`IP_RECVERR`, ip(7)), and then also reports each one as the error
-//! of whatever call comes next, though that call has no part in it. So this socket empties the
-//! queue, tells [`Refusals`] which address refused, and repeats the call that failed.
+//! If a process dies on a running host, the host answers packets to its port with an ICMP error
+//! (RFC 1122, section 4.1.3.1; RFC 4443, section 3.1). With `IP_RECVERR` (ip(7)), Linux queues
+//! these errors and also returns each from the next, unrelated socket call. This socket therefore
+//! drains the error queue, reports the addresses to [`Refusals`], and retries the failed call.
 //!
-//! Anybody can forge such a message, so a refusal is only a reason to check a node, and no proof
-//! that it is dead.
+//! ICMP errors can be forged, so one is only a reason to probe a node, not proof that it is dead.
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
@@ -34,26 +32,26 @@ use tokio::time::{Sleep, sleep};
 use super::batching::Batching;
 use super::unsent::Unsent;
 
-/// Refusals that may wait to be looked at; if there are more, the oldest are forgotten.
+/// Capacity of the ICMP error channel. On overflow the oldest are dropped.
 pub(crate) const REFUSALS_MAX: usize = 64;
 
-/// Errors that are read at a time before packets have their turn.
+/// Maximum number of errors read before returning to packets.
 const ERRORS_AT_A_TIME: usize = 64;
 
-/// How many bytes the kernel may use to describe one error of the queue; it needs about a hundred.
+/// Size of the control message buffer for one queued error. About 100 bytes are needed.
 const ERROR_BYTES_MAX: usize = 512;
 
-/// How often the socket tries to send a packet before the packet counts as lost. Each try that
-/// fails takes away an error of an earlier packet.
+/// Maximum number of send attempts per packet. Each failed attempt consumes a pending error of an
+/// earlier packet.
 const SEND_TRIES_MAX: usize = 4;
 
-/// How many errors in a row, without a packet between them, end the socket.
+/// Number of consecutive receive errors after which the socket fails.
 const RECEIVE_ERRORS_MAX: usize = 1024;
 
 /// How long to wait before a full send buffer is tried again.
 const FULL_PAUSE: Duration = Duration::from_millis(1);
 
-/// Which addresses refused what was sent to them. Clones share it.
+/// A cloneable channel of the addresses that returned ICMP port unreachable.
 #[derive(Debug, Clone)]
 pub struct Refusals(broadcast::Sender<SocketAddr>);
 
@@ -64,9 +62,9 @@ impl Default for Refusals {
 }
 
 impl Refusals {
-    /// The host at `address` says that nobody listens there.
+    /// Reports that the port at `address` is closed.
     pub fn tell(&self, address: SocketAddr) {
-        // Nobody listens before the mesh starts, and after it ended.
+        // There is no subscriber before the mesh starts or after it ends.
         let _ = self.0.send(canonical(address));
     }
 
@@ -77,28 +75,27 @@ impl Refusals {
 
 type Waiting = Pin<Box<dyn Future<Output = io::Result<Ready>> + Send>>;
 
-/// A UDP socket for QUIC that tells which addresses refuse packets.
+/// A UDP socket for QUIC that reports ICMP port-unreachable errors.
 pub(crate) struct HearingSocket {
     io: Arc<UdpSocket>,
     state: UdpSocketState,
     refusals: Refusals,
-    /// Waits for packets and for errors, while there are none.
+    /// The pending wait for packets or errors, if any.
     waiting: Mutex<Option<Waiting>>,
     /// Whether the last send found the buffer full.
     full: AtomicBool,
-    /// What was logged about packets that the kernel did not take.
+    /// Throttled logging of send errors.
     unsent: Unsent,
     batching: Batching,
 }
 
 impl HearingSocket {
-    /// Takes over a bound socket. Needs tokio's runtime.
+    /// Wraps a bound socket. Needs a tokio runtime.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// A socket error.
     pub(crate) fn new(socket: std::net::UdpSocket, refusals: Refusals) -> io::Result<Self> {
-        // A kernel without this option reports no refusals, so dead peers are then noticed by their
-        // silence alone.
+        // Without this option, dead peers are detected only by timeouts.
         let v4 = setsockopt(&socket, sockopt::Ipv4RecvErr, &true);
         let v6 = match socket.local_addr()? {
             SocketAddr::V4(_) => Ok(()),
@@ -131,8 +128,7 @@ impl HearingSocket {
     }
 }
 
-/// Takes one error from the queue. Answers the address that refused, if the error is a refusal that
-/// came from the network.
+/// Pops one error from the queue. Returns its address if it is an ICMP port-unreachable error.
 fn refused(socket: &UdpSocket) -> io::Result<Option<SocketAddr>> {
     let mut said = [0; ERROR_BYTES_MAX];
     // The contents of the refused packet are not needed, only its address.
@@ -241,9 +237,9 @@ impl fmt::Debug for HearingSocket {
     }
 }
 
-/// Waits for room in the send buffer. tokio cannot do that: it reports a socket that once had an
-/// error as writable for ever, so the waiting task would spin. A full buffer is rare, so this waits
-/// for [`FULL_PAUSE`] instead.
+/// Waits for space in the send buffer by sleeping for [`FULL_PAUSE`], which is acceptable because a
+/// full buffer is rare. tokio reports a socket as permanently writable after an error, so waiting
+/// for readiness would spin.
 struct Room {
     socket: Arc<HearingSocket>,
     pause: Option<Pin<Box<Sleep>>>,
@@ -300,7 +296,7 @@ mod tests {
         buffer[..meta[0].len].to_vec()
     }
 
-    /// A port at which nobody listens.
+    /// Returns an address with a closed port.
     fn closed(ip: impl Into<std::net::IpAddr>) -> SocketAddr {
         std::net::UdpSocket::bind(SocketAddr::new(ip.into(), 0)).unwrap().local_addr().unwrap()
     }
@@ -343,8 +339,7 @@ mod tests {
         }
     }
 
-    /// The kernel does not take a packet to a broadcast address from a socket that did not ask for
-    /// it. The test uses this as an example of all packets that the kernel does not take.
+    /// A broadcast without `SO_BROADCAST` stands in for any packet that the kernel rejects.
     #[tokio::test]
     async fn a_packet_that_the_kernel_does_not_take_is_lost_and_told_once_in_plain_words() {
         let (socket, _) = socket((Ipv4Addr::UNSPECIFIED, 0)).unwrap();

@@ -1,9 +1,8 @@
-//! QUIC's timers: one that was moved to a later time wakes nobody at its old time.
+//! QUIC timers that do not cause a wakeup at their old deadline after being postponed.
 //!
-//! A connection moves its timer with every packet, mostly to a later time: from the time when the
-//! packet would count as lost to the time when the connection would be forgotten. tokio leaves a
-//! timer that is moved to a later time in its old place, and wakes up there to check it. Every
-//! second wakeup of an idle agent came from this.
+//! A connection resets its timer with every packet, usually from the loss timeout to the much later
+//! idle timeout. tokio leaves a postponed timer in its old slot and wakes up there to re-check it,
+//! which would account for half of an idle agent's wakeups.
 
 use std::future::Future;
 use std::io;
@@ -16,7 +15,7 @@ use std::time::Instant;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::time::{Sleep, sleep_until};
 
-/// tokio's runtime, with timers that leave their old time when they are moved.
+/// The tokio runtime for quinn, with timers that are re-registered on reset.
 #[derive(Debug)]
 pub struct QuicRuntime;
 

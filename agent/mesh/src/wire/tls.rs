@@ -26,16 +26,16 @@ use rustls::{
     PeerIncompatible, SignatureScheme,
 };
 
-/// What precedes an Ed25519 public key in its SubjectPublicKeyInfo (RFC 8410).
+/// DER prefix of an Ed25519 SubjectPublicKeyInfo (RFC 8410).
 const SPKI_PREFIX: [u8; 12] =
     [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
-/// What precedes an Ed25519 seed in its PKCS #8 form (RFC 8410).
+/// DER prefix of an Ed25519 seed in PKCS #8 (RFC 8410).
 const PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
-/// A key that another node showed where one was expected.
+/// The dialled host presented a different key than expected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the host there is node {}, not {}", found.short(), expected.short())]
 pub(crate) struct WrongKey {
@@ -45,7 +45,7 @@ pub(crate) struct WrongKey {
     pub(crate) found: NodeId,
 }
 
-/// This node's side of every handshake.
+/// This node's TLS identity.
 #[derive(Clone)]
 pub(crate) struct Identity {
     provider: Arc<CryptoProvider>,
@@ -55,7 +55,7 @@ pub(crate) struct Identity {
 
 impl Identity {
     /// # Errors
-    /// None that a [`Keypair`] can cause; what rustls says of the key otherwise.
+    /// rustls rejects the key, which cannot happen for a valid [`Keypair`].
     pub(crate) fn new(keypair: &Keypair) -> Result<Self, Error> {
         let provider = rustls::crypto::ring::default_provider();
         let pkcs8 = [PKCS8_PREFIX.as_slice(), &keypair.seed()].concat();
@@ -70,7 +70,7 @@ impl Identity {
         self.own == node
     }
 
-    /// Accepts any key whose holder proves it, for both protocols.
+    /// Returns a server config for both ALPN protocols that accepts any client that proves its key.
     pub(crate) fn server(&self) -> Result<QuicServerConfig, Error> {
         let verifier = AnyKey { provider: self.provider.clone() };
         let mut config = rustls::ServerConfig::builder_with_provider(self.provider.clone())
@@ -83,7 +83,8 @@ impl Identity {
         QuicServerConfig::try_from(config).map_err(|e| Error::General(e.to_string()))
     }
 
-    /// Insists on one node's key. A different key fails the handshake and is left in the cell.
+    /// Returns a client config pinned to the key of `expected`. Any other key fails the handshake
+    /// and is stored in the returned cell.
     pub(crate) fn client(
         &self,
         expected: NodeId,
@@ -107,28 +108,28 @@ impl Identity {
     }
 }
 
-/// The node at the other end of a connection whose handshake is done.
+/// Returns the remote node id of an established connection.
 pub(crate) fn peer_of(connection: &quinn::Connection) -> Option<NodeId> {
     let identity = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     node_of(identity.first()?)
 }
 
-/// The application protocol of a connection whose handshake is done.
+/// Returns the ALPN protocol of an established connection.
 pub(crate) fn alpn_of(connection: &quinn::Connection) -> Option<Vec<u8>> {
     let data = connection.handshake_data()?;
     data.downcast::<quinn::crypto::rustls::HandshakeData>().ok()?.protocol
 }
 
-/// The value that ties the proof of a joiner to one connection: both ends have the same value, and
-/// no other connection has it (RFC 5705). `None` for a connection whose handshake is not done.
+/// Returns the channel binding for a joiner's proof: a TLS exporter value that both ends share and
+/// that is unique to the connection (RFC 5705). Returns `None` before the handshake is complete.
 pub fn joining_binding(connection: &quinn::Connection) -> Option<Binding> {
     let mut binding = Binding::default();
     connection.export_keying_material(&mut binding, b"EXPORTER-peerage-join", b"").ok()?;
     Some(binding)
 }
 
-/// The name of a connection, which both ends derive and nobody else can. Zero, a name that
-/// supersedes nothing, for a connection whose handshake is not done.
+/// Returns the connection's id, which only its two ends can derive. Before the handshake is
+/// complete it is zero, which supersedes no connection.
 pub(crate) fn connection_name(connection: &quinn::Connection) -> u64 {
     let mut name = [0; 8];
     let label = b"EXPORTER-peerage-connection-name";
@@ -165,7 +166,7 @@ fn not_tls13<T>() -> Result<T, Error> {
     Err(Error::PeerIncompatible(PeerIncompatible::Tls13RequiredForQuic))
 }
 
-/// The dialler's check: one node and no other.
+/// The dialler's verifier, which accepts only the expected node's key.
 #[derive(Debug)]
 struct OneKey {
     expected: NodeId,
@@ -186,7 +187,7 @@ impl ServerCertVerifier for OneKey {
             Some(found) if found == self.expected => Ok(ServerCertVerified::assertion()),
             Some(found) => {
                 let wrong = WrongKey { expected: self.expected, found };
-                // The first key seen is the one to tell of; a handshake shows only one.
+                // A handshake presents only one key, so the cell is still empty.
                 let _ = self.wrong.set(wrong);
                 Err(CertificateError::Other(OtherError(Arc::new(wrong))).into())
             }
@@ -221,8 +222,8 @@ impl ServerCertVerifier for OneKey {
     }
 }
 
-/// The acceptor's check: any Ed25519 key that its holder proves. The hello decides whether the node
-/// is welcome.
+/// The acceptor's verifier, which accepts any Ed25519 key. Authorization happens in the hello
+/// exchange.
 #[derive(Debug)]
 struct AnyKey {
     provider: Arc<CryptoProvider>,

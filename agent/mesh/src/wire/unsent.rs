@@ -1,10 +1,8 @@
-//! Logs in plain words that the kernel does not take packets to an address, for example because the
-//! network is unreachable. It does so once for each address, and seldom again.
+//! Throttled logging of UDP send errors, such as an unreachable network.
 //!
-//! Such packets count as lost, and QUIC sends their contents anew. It is common that a host cannot
-//! reach some addresses, such as IPv6 addresses from a host without IPv6, or all addresses while
-//! its cable is out. None of this is a fault of the agent, so it is logged as information, not as a
-//! warning.
+//! The packets count as lost, and QUIC retransmits their contents. Unreachable addresses are common
+//! (IPv6 addresses on a host without IPv6, or all addresses while a cable is unplugged) and not a
+//! fault of the agent, so they are logged at info level.
 
 use std::collections::HashMap;
 use std::io;
@@ -16,24 +14,22 @@ use peerage_types::links::canonical;
 use rustix::io::Errno;
 use tokio::time::Instant;
 
-/// After how long the same is logged about an address again.
+/// Minimum interval between log messages about one address.
 const AGAIN_AFTER: Duration = Duration::from_secs(3600);
 
-/// About how many addresses something is logged in that time; about further ones nothing is.
+/// Maximum number of addresses logged per interval.
 const ADDRESSES_MAX: usize = 64;
 
-/// Which addresses something was logged about, and when.
+/// Tracks when a send error was last logged for each address.
 #[derive(Debug, Default)]
 pub(crate) struct Unsent {
     told: Mutex<HashMap<IpAddr, Instant>>,
 }
 
 impl Unsent {
-    /// The kernel did not take a packet to this address, for this reason. Logs that, unless it was
-    /// logged lately.
+    /// Logs a send error, unless one was recently logged for this address.
     pub(crate) fn tell(&self, to: SocketAddr, error: &io::Error) {
-        // QUIC probed whether larger packets pass. The probe was too large for the interface, which
-        // is all that QUIC had to find out.
+        // An MTU probe that exceeds the interface's MTU is expected to fail.
         if error.raw_os_error() == Some(Errno::MSGSIZE.raw_os_error()) {
             return;
         }
@@ -99,7 +95,7 @@ mod tests {
         assert!(!unsent.is_news(ip(1), start + AGAIN_AFTER / 2));
         assert!(unsent.is_news(ip(2), start + AGAIN_AFTER / 2));
         assert!(unsent.is_news(ip(1), start + AGAIN_AFTER));
-        // A host that loses all its networks says no more than there is room for.
+        // The number of messages stays bounded if a host loses all its networks.
         let more = (10..500).filter(|n| unsent.is_news(ip(*n), start + AGAIN_AFTER)).count();
         assert!(more <= ADDRESSES_MAX, "{more}");
     }

@@ -1,10 +1,9 @@
-//! How large a packet may be on the way to an address.
+//! Diagnoses a path MTU that is too small for QUIC.
 //!
-//! The packets that begin a connection are 1,200 bytes of UDP at least, and no router may split
-//! them (RFC 9000, section 14). A network that takes less, such as one tunnel inside another, loses
-//! each of them, and the host behind it seems silent although ping works. A network card has an
-//! MTU, and a router tells the host which packets it takes (RFC 1191, RFC 8201); the kernel keeps
-//! both with the route.
+//! QUIC Initial packets carry at least 1,200 bytes of UDP payload and must not be fragmented (RFC
+//! 9000, section 14). A path with a smaller MTU, such as nested tunnels, drops all of them, so the
+//! host appears silent although ping works. The kernel knows the limit from the interface MTU and
+//! from path MTU discovery (RFC 1191, RFC 8201).
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -12,24 +11,24 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use peerage_types::links::canonical;
 use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
 
-/// The smallest packet that QUIC begins with, as UDP carries it.
+/// Minimum UDP payload of a QUIC Initial packet.
 const PAYLOAD_BYTES: u32 = 1200;
 
-/// What UDP and IP put before it.
+/// UDP and IP header sizes.
 const UDP_BYTES: u32 = 8;
 const IPV4_BYTES: u32 = 20;
 const IPV6_BYTES: u32 = 40;
 
-/// Why an address may not have answered, if the way there takes only packets that are too small for
-/// QUIC; `None` if the kernel knows of no such limit. Sends nothing.
+/// Returns an explanation with advice if the known path MTU to `address` is too small for QUIC.
+/// Sends no packets.
 pub fn too_narrow(address: SocketAddr) -> Option<String> {
     narrowness(address).map(|narrow| {
         format!("{narrow}: raise the MTU of the link or tunnel, or take another address")
     })
 }
 
-/// Tells in words which packets the way to an address takes, if they are too small for QUIC; `None`
-/// if the kernel knows of no such limit. Sends nothing.
+/// Describes the path MTU to `address` if the kernel knows it to be too small for QUIC. Sends no
+/// packets.
 pub fn narrowness(address: SocketAddr) -> Option<String> {
     let address = canonical(address);
     let header = if address.is_ipv4() { IPV4_BYTES } else { IPV6_BYTES };
@@ -41,7 +40,7 @@ fn words(width: u32, needed: u32) -> Option<String> {
         .then(|| format!("the way there takes packets of {width} bytes, and QUIC needs {needed}"))
 }
 
-/// The largest packet that the kernel knows to pass, with all headers.
+/// Returns the kernel's path MTU to `address`, including headers.
 fn width(address: SocketAddr) -> io::Result<u32> {
     let any: IpAddr = match address {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),

@@ -1,8 +1,8 @@
-//! Letting a node in, on the side of the member that is asked.
+//! The seed's side of the join protocol.
 //!
-//! The rules are in [`peerage_cluster::admission`]; here is what they need to know of the world: how
-//! often other members used an invitation, and whether the joiner can be dialled back. Nothing is
-//! written before the joiner says that it is ready.
+//! The policy is in [`peerage_cluster::admission`]. This module gathers its inputs: how often other
+//! members have used an invitation, and whether the joiner can be dialled back. Nothing is written
+//! until the joiner reports that it is ready.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use super::pending::{Forgotten, Pending};
 use super::surroundings::Surroundings;
 use crate::replica::{ReplicaHandle, Untransacted, Views};
 
-/// The member that admits.
+/// Admits joiners on a seed node.
 pub struct Admitter<S> {
     /// This node.
     pub me: NodeId,
@@ -40,22 +40,22 @@ pub struct Admitter<S> {
     pub datacenter: DataCenterId,
     /// Its replica.
     pub replica: ReplicaHandle,
-    /// The mesh.
+    /// Access to the mesh.
     pub surroundings: Arc<S>,
-    /// Resolves names to IP addresses.
+    /// The DNS resolver.
     pub names: Resolver,
-    /// The admissions under way here or asked about here.
+    /// Admissions in progress here, or announced by other members.
     pub pending: Arc<Pending>,
-    /// What was logged about joiners that were not admitted.
+    /// Throttles log messages about rejected joiners.
     pub refusals: Arc<Refusals>,
-    /// The time.
+    /// The clock.
     pub clock: Clock,
 }
 
-/// Lines about joiners that were not admitted: from where, and why.
+/// A log throttle for rejected joiners, keyed by source and reason.
 pub type Refusals = Lines<(Source, &'static str)>;
 
-/// Why an admission stopped: `Refused` is told to the joiner, `Failed` is not.
+/// Why an admission was aborted. Only `Refused` is sent to the joiner.
 enum Stop {
     Refused(Refusal),
     Failed(AdmissionError),
@@ -74,10 +74,10 @@ impl<E: Into<AdmissionError>> From<E> for Stop {
 }
 
 impl<S: Surroundings> Admitter<S> {
-    /// Serves one joiner to its admission or refusal.
+    /// Serves one joiner until it is admitted or rejected.
     ///
     /// # Errors
-    /// [`AdmissionError`], where even a refusal could not be told.
+    /// [`AdmissionError`] if not even a refusal could be sent.
     pub async fn serve(
         &self,
         connection: &Connection,
@@ -124,8 +124,8 @@ impl<S: Surroundings> Admitter<S> {
         }
     }
 
-    /// Finds out whether this member would let a joiner in, as far as it knows by itself: nobody is told of
-    /// it, so that no other joiner waits. Returns the name of this member.
+    /// Performs a dry run with local knowledge only. Other members are not notified, so no other
+    /// joiner has to wait. Returns this member's name.
     async fn would_admit(&self, asks: &Asks, at_door: JoinDoor) -> Result<String, Refusal> {
         let judged = self.judge(asks)?;
         let busy = || Refusal::Busy("as many nodes as can are being let in just now".to_owned());
@@ -178,13 +178,14 @@ impl<S: Surroundings> Admitter<S> {
             connection.close_reason().map_or(Ok(()), Err)?;
         }
         if !judged.already {
-            // Once more, right before the write: another member may have let someone in meanwhile.
+            // Check again right before the write: another member may have admitted a node
+            // meanwhile.
             self.check_uses(&judged.terms, joiner).await?;
             self.check_gone(&judged).await?;
         }
         let judged = self.write_admission(judged, asks, &seen, agreements).await?;
-        // The joiner also gets the end of the member that it replaces, so that it sees that the
-        // name is its own.
+        // Include the removal of the replaced member, so that the joiner sees that it holds the
+        // name.
         let records = [Some(joiner), judged.replaces].map(|node| node.map(|id| member_path(&id)));
         let admission = self.replica.read(move |replica| {
             let documents = records.iter().flatten().filter_map(|path| replica.document(path));
@@ -197,7 +198,7 @@ impl<S: Surroundings> Admitter<S> {
         Ok(judged)
     }
 
-    /// The members, as of now.
+    /// Returns the current roster.
     pub(super) fn roster(&self) -> Arc<Roster> {
         self.replica.views().borrow().roster.clone()
     }
@@ -206,7 +207,7 @@ impl<S: Surroundings> Admitter<S> {
         self.bench().judge(&self.roster(), asks)
     }
 
-    /// What a verdict needs beside the roster, as of now.
+    /// Returns the current inputs for validation, other than the roster.
     fn bench(&self) -> Bench {
         Bench {
             me: self.me,
@@ -216,8 +217,8 @@ impl<S: Surroundings> Admitter<S> {
         }
     }
 
-    /// Dials the joiner back. Answers at which addresses, beside those that it told, the joiner
-    /// answered.
+    /// Dials the joiner back. Returns the observed addresses at which it responded, in addition to
+    /// its advertised ones.
     async fn check_reachable(&self, asks: &Asks) -> Result<Vec<SocketAddr>, Refusal> {
         let Asks { request, joiner, remote, .. } = asks;
         let (surroundings, joiner) = (self.surroundings.clone(), *joiner);
@@ -234,9 +235,9 @@ impl<S: Surroundings> Admitter<S> {
         })
     }
 
-    /// Judges once more and writes, with nothing in between: so two joiners cannot take one name
-    /// here. `seen` are the addresses, beside those that it told, at which the joiner was reached.
-    /// `agreements` is what [`Replica::agreements`] was when the joiner was given what this node holds.
+    /// Validates again and writes in one transaction, so that two joiners cannot take the same name
+    /// here. `seen` holds the joiner's observed addresses. `agreements` is the value of
+    /// [`Replica::agreements`] when the joiner received its snapshot.
     async fn write_admission(
         &self,
         judged: Judged,
@@ -254,7 +255,8 @@ impl<S: Surroundings> Admitter<S> {
                 return Err(Refusal::Busy("the name is just being given to another".into()));
             }
             if replica.agreements() != agreements {
-                // The joiner may lack what every member has just said to hold.
+                // A GC round has completed, and the joiner may lack changes below the new
+                // watermark.
                 return Err(Refusal::Busy("the members have just agreed on what to forget".into()));
             }
             let mut edits = bench.admitting(&views.roster, &judged, &asks, &seen);

@@ -1,9 +1,8 @@
-//! Whether a joiner can be reached, and where: it is dialled at the addresses that it told, and at the
-//! one from which its packets came.
+//! Dial-back: checks that a joiner is reachable at its advertised addresses, or at the source
+//! address of its packets.
 //!
-//! A host behind NAT may not know at which address others find it. The member that it asks sees one
-//! such address. If the joiner answers there, too, the address goes into its record beside those
-//! that it told.
+//! A host behind NAT may not know its public address, but the seed observes one. If the joiner
+//! responds there, the address is added to its record alongside the advertised ones.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -17,37 +16,35 @@ use peerage_types::time::HowLong;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// How long a dial-back to all of the joiner's addresses may take, once its names are looked up.
+/// Timeout for dialling the joiner's addresses, after name resolution.
 const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long this node still waits for an answer from where the joiner was seen, once the joiner has
-/// answered somewhere.
+/// Extra time to wait for the observed addresses once the joiner has responded at any address.
 const SEEN_WITHIN: Duration = Duration::from_millis(500);
 
-/// An address that is tried.
+/// The origin of an address that is dialled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Candidate {
-    /// An address that the joiner told.
+    /// An address that the joiner advertised.
     Told,
-    /// An address at which the joiner was seen.
+    /// A source address of the joiner's packets.
     Seen(SocketAddr),
 }
 
-/// Why a joiner was not reached at the addresses that it told.
+/// Why a joiner was not reached at its advertised addresses.
 #[derive(Debug, Default)]
 struct Causes {
-    /// The causes for names that lead nowhere from here.
+    /// The errors for names that do not resolve.
     unresolved: Vec<String>,
-    /// The last cause for an address.
+    /// The last dial error.
     silent: Option<String>,
 }
 
-/// Dials a joiner back at the addresses that it told, and at those from which its packets came.
-/// Returns once it has answered somewhere, with the addresses beside the told ones at which it
-/// answered.
+/// Dials a joiner at its advertised and observed addresses. Succeeds once it responds anywhere, and
+/// returns the observed addresses at which it responded.
 ///
 /// # Errors
-/// Why the joiner was reached nowhere.
+/// A description of why no address worked.
 pub(super) async fn reach<F>(
     told: &[Address],
     remote: SocketAddr,
@@ -102,8 +99,8 @@ where
     if !is_reached {
         return Err(in_words(causes, &sources));
     }
-    // An address to which one of its names leads is left out: in the record it would outlive the
-    // name. The joiner may have answered there before the name was looked up.
+    // Drop addresses that an advertised name resolves to: in the record they would outlive a DNS
+    // change. The joiner may have responded there before the lookup finished.
     if let (Some(until), false) = (until, seen.is_empty()) {
         let lookups = told.iter().filter_map(Address::name).take(NAMES_MAX);
         let lookups = futures_util::future::join_all(lookups.map(|name| names.resolve(name)));
@@ -114,7 +111,7 @@ where
     Ok(seen)
 }
 
-/// Why the joiner was not reached at an address that it told.
+/// Why the joiner was not reached at one advertised address.
 enum Failure {
     Silent(String),
     Unresolved(String),
@@ -162,9 +159,8 @@ where
     dialled.unwrap_or_else(|_| Err(too_narrow(at).unwrap_or_else(silent)))
 }
 
-/// The addresses at which a joiner may be found beside those that it told: `remote`, from which its
-/// packets came, and the same host with the port that the joiner told, which a router may pass on.
-/// None if `remote` means another host to other nodes.
+/// Returns the observed candidates that were not advertised: `remote`, and the same host with the
+/// advertised port, which a router may forward. Empty if `remote` has only local meaning.
 fn sources(told: &[Address], remote: SocketAddr) -> Vec<SocketAddr> {
     let remote = canonical(remote);
     if !leads_to_a_host(remote.ip()) || remote.ip().is_loopback() {
@@ -209,8 +205,8 @@ mod tests {
         texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
-    /// What [`reach`] returns for a joiner that answers at these addresses, each after so many
-    /// milliseconds, and which addresses were tried.
+    /// Runs [`reach`] against a joiner that responds at `answers`, each after the given
+    /// milliseconds. Returns the result and the addresses tried.
     async fn reached(
         told: &[Address],
         remote: &str,
@@ -248,7 +244,7 @@ mod tests {
         assert_eq!(found, Ok(vec![at(SOURCE)]));
         let all = [TOLD, SOURCE, "203.0.113.9:4747"].map(at);
         assert_eq!(tried, all.into());
-        // The joiner may also answer at the port that it told, which a router may pass on.
+        // The joiner may also respond at its advertised port, if a router forwards it.
         let forwarded = "203.0.113.9:4747";
         let (found, _) = reached(&told(&[TOLD]), SOURCE, &zone, &[(forwarded, 50)]).await;
         assert_eq!(found, Ok(vec![at(forwarded)]));
@@ -264,7 +260,7 @@ mod tests {
             assert_eq!(found, Ok(kept), "{after_ms}");
             assert!(before.elapsed() <= Duration::from_millis(510));
         }
-        // An address that the joiner told is not kept a second time, and then nobody waits.
+        // An advertised address is not recorded twice, so there is no grace period.
         let before = Instant::now();
         let (found, tried) = reached(&told(&[TOLD]), TOLD, &zone, &[(TOLD, 10)]).await;
         assert_eq!((found, tried), (Ok(vec![]), [at(TOLD)].into()));

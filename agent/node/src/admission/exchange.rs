@@ -1,4 +1,4 @@
-//! The frames between a joiner and the member that it asks, each of them bounded in time.
+//! Frame I/O with timeouts for the seed's side of the join protocol.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use tokio::time::timeout;
 
 use crate::replica::WriteFailure;
 
-/// How long a stranger may take to say what it wants, and to take in a refusal: few are served at
-/// once.
+/// Timeout for an unauthenticated peer to send its request or read a refusal. Short, because slots
+/// are limited.
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the joiner may take for its next frame.
+/// Timeout for the joiner's next frame.
 pub(super) const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Why an exchange ended without an admission and without a refusal that could be told.
+/// Why an exchange ended with neither an admission nor a delivered refusal.
 #[derive(Debug, thiserror::Error)]
 pub enum AdmissionError {
     /// The joiner hung up, or the network failed.
@@ -28,24 +28,24 @@ pub enum AdmissionError {
     /// The connection failed.
     #[error(transparent)]
     Connection(#[from] quinn::ConnectionError),
-    /// The joiner fell silent or said something out of turn.
+    /// The joiner timed out or violated the protocol.
     #[error("the joiner {0}")]
     Joiner(&'static str),
-    /// This node could not do its part.
+    /// A local write failed.
     #[error(transparent)]
     Own(#[from] WriteFailure),
 }
 
-/// The value that ties a proof to this connection.
+/// Returns the channel binding that ties a proof to this connection.
 ///
 /// # Errors
-/// [`Refusal::Busy`] where the TLS session gives no keying material.
+/// [`Refusal::Busy`] if the TLS session exports no keying material.
 pub fn binding(connection: &Connection) -> Result<Binding, Refusal> {
     let none = || Refusal::Busy("the connection gives no keying material".into());
     joining_binding(connection).ok_or_else(none)
 }
 
-/// What a joiner asks for at first, or why it is refused.
+/// A joiner's initial request, or the reason for rejecting it.
 pub(super) type FirstRequest = Result<(JoinRequest, Binding), Refusal>;
 
 pub(super) async fn first_request(

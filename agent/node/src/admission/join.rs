@@ -1,8 +1,8 @@
-//! Joining a Data Center, on the side of the joiner.
+//! The joiner's side of the join protocol.
 //!
-//! The seeds of the Join Information are asked in turn until one answers. What it sends is kept in
-//! memory until the admission has come; then all of it goes to disk in one commit. If joining fails
-//! before that commit, this node is as it was before; after it, this node is a member.
+//! The seeds in the Join Information are tried in order. The seed's data is held in memory until
+//! the admission arrives, and is then written in a single commit. A failure before that commit
+//! leaves this node unchanged; after it, this node is a member.
 
 use std::fmt;
 use std::time::Duration;
@@ -32,65 +32,64 @@ use tokio::time::{Instant, timeout};
 use super::steps::Steps;
 use crate::admission::binding;
 
-/// How long one address of a seed is tried.
+/// Timeout for dialling one address of a seed.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the seed may take for its next frame; in between the seed asks other members and dials
-/// this node back.
+/// Timeout for the seed's next frame. It covers the seed's queries to other members and the
+/// dial-back.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// For how long seeds that are busy, or that hang up in the middle, are asked again: many hosts may
-/// be joining at once.
+/// How long to keep retrying seeds that are busy or disconnect midway. Many hosts may be joining at
+/// once.
 const BUSY_FOR: Duration = Duration::from_secs(30);
 
-/// The waits in between, in milliseconds, drawn anew each time so that many joiners do not ask in
-/// step.
+/// Range of the random retry delay in milliseconds, which keeps joiners from retrying in lockstep.
 const BUSY_WAIT_MS: std::ops::Range<u64> = 50..500;
 
-/// How often a seed is dialled again that has no room for one more caller, before the next seed.
+/// Number of redials of a seed that is at capacity, before trying the next seed.
 const FULL_TRIES: usize = 8;
 
-/// How many bytes the admission and what the agent keeps of its own may take at most.
+/// Disk space in bytes reserved for the admission and the agent's own metadata.
 const ROOM_FOR_THE_ADMISSION: usize = 64 * 1024;
 
-/// Why joining failed. This node is as it was before.
+/// Why joining failed. This node is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// No seed answers.
     #[error("no seed of the Join Information can be reached; tried for {}: {}", HowLong(*.after), .tried.join("; "))]
     Unreachable {
-        /// Each address with what came of it.
+        /// Each address with its error.
         tried: Vec<String>,
         /// How long it took.
         after: Duration,
     },
-    /// A seed answered and said no.
+    /// A seed rejected this node.
     #[error("{member} refused: {refusal}")]
     Refused {
         /// The seed.
         member: String,
-        /// Its cause.
+        /// The reason.
         refusal: Refusal,
     },
-    /// A seed answered, and then fell silent or said what makes no sense.
+    /// A seed responded, then timed out or violated the protocol.
     #[error("joining broke off: {0}")]
     BrokeOff(String),
-    /// A seed said what only a newer version knows.
+    /// The seed sent a message that requires a newer version.
     #[error("the seed is of a newer version: {0}")]
     Newer(DecodeError),
-    /// The disk does not take what a seed sent. The seed has not admitted this node, since this
-    /// node did not say that it is ready.
+    /// The seed's data could not be stored. This node was not admitted, since it never reported
+    /// that it is ready.
     #[error("this node cannot keep what {seed} sent: {error}")]
     Disk {
         /// The seed.
         seed: String,
-        /// What came of it.
+        /// The storage error.
         error: StoreError,
     },
 }
 
 impl JoinError {
-    /// Whether another seed may let this node in although this one did not.
+    /// Whether another seed might admit this node.
     fn is_of_one_seed(&self) -> bool {
         match self {
             Self::Refused { refusal, .. } => refusal.is_of_this_member(),
@@ -99,12 +98,12 @@ impl JoinError {
         }
     }
 
-    /// Whether the same seed may let this node in a moment later.
+    /// Whether a retry with the same seed might succeed.
     fn is_busy(&self) -> bool {
         matches!(self, Self::BrokeOff(_) | Self::Refused { refusal: Refusal::Busy(_), .. })
     }
 
-    /// How much this error tells, compared with the errors of other seeds.
+    /// Returns how informative this error is, for choosing among the errors of several seeds.
     fn weight(&self) -> u8 {
         match self {
             Self::Refused { refusal, .. } => refusal.weight(),
@@ -115,11 +114,11 @@ impl JoinError {
     }
 }
 
-/// A round of the seeds in which none let this node in.
+/// The result of a round in which no seed admitted this node.
 struct Declined {
-    /// The error that tells the most.
+    /// The most informative error.
     error: JoinError,
-    /// Whether one of the seeds may let this node in a moment later.
+    /// Whether a retry with one of the seeds might succeed.
     may_pass: bool,
 }
 
@@ -131,51 +130,50 @@ impl Declined {
     }
 }
 
-/// A seed that welcomes this node, with the stream on which it goes on.
+/// A seed that has accepted the request, with the stream for the rest of the exchange.
 struct Welcomed {
     seed: String,
     send: SendStream,
     recv: RecvStream,
 }
 
-/// What a joiner holds once it is admitted, to be put on disk in one commit.
+/// The result of a successful join, to be written in one commit.
 #[derive(Debug)]
 pub struct Admission {
     /// The replica, with everything merged.
     pub replica: Replica,
     /// What to commit.
     pub outputs: Outputs,
-    /// The name of the seed that admitted.
+    /// The name of the admitting seed.
     pub seed: String,
 }
 
-/// The node that asks to be let in.
+/// A node that wants to join a cluster.
 #[derive(Debug, Clone)]
 pub struct Joiner {
     /// Its key.
     pub key: Keypair,
-    /// The name that it asks for.
+    /// The requested node name.
     pub name: String,
-    /// Where it is reached.
+    /// Its advertised addresses.
     pub addresses: Vec<Address>,
     /// Its version.
     pub version: String,
     /// Whether it takes its name over from a member that is gone.
     pub replace: bool,
-    /// What its replica keeps.
+    /// The limits of its replica.
     pub limits: Limits,
-    /// Where the replica is to be kept.
+    /// The store for the replica.
     pub store: Store,
-    /// The time.
+    /// The clock.
     pub clock: Clock,
-    /// Where its steps are noted.
+    /// Where progress is recorded.
     pub steps: Steps,
 }
 
 /// Dials on the join protocol.
 pub trait Dialler: Send + Sync {
-    /// Connects with a node at an address, or where a name leads; whoever answers there must hold the
-    /// node's key.
+    /// Connects to `node` at an IP address or name, and verifies its key.
     fn dial(
         &self,
         node: NodeId,
@@ -183,12 +181,12 @@ pub trait Dialler: Send + Sync {
     ) -> impl Future<Output = Result<Connection, NotDialled>> + Send;
 }
 
-/// Why a dial led to no connection.
+/// Why dialling a seed failed.
 #[derive(Debug)]
 pub enum NotDialled {
-    /// A host answered that it has no room for one more caller just now.
+    /// The host is at capacity and refused the connection.
     Full,
-    /// Anything else, in words.
+    /// Any other failure, as a message.
     Failed(String),
 }
 
@@ -202,10 +200,10 @@ impl fmt::Display for NotDialled {
 }
 
 impl Joiner {
-    /// Asks the seeds of an invitation to be let in.
+    /// Joins the cluster through the seeds of an invitation.
     ///
     /// # Errors
-    /// [`JoinError`]; nothing has changed here, and the same string can be used again.
+    /// [`JoinError`]; this node is unchanged, and the Join Information can be used again.
     pub async fn join(
         &self,
         information: &JoinInformation,
@@ -229,11 +227,11 @@ impl Joiner {
         }
     }
 
-    /// Finds out whether the seeds of an invitation would let this node in: it hangs up right before one
-    /// does. Returns the name of the seed that would.
+    /// Performs a dry run of the join, disconnecting just before admission. Returns the name of the
+    /// seed that would admit this node.
     ///
     /// # Errors
-    /// [`JoinError`], as [`join`](Self::join) would meet it.
+    /// The [`JoinError`] that [`join`](Self::join) would return.
     pub async fn check(
         &self,
         information: &JoinInformation,
@@ -247,7 +245,7 @@ impl Joiner {
         self.ask_all(invitation, dialler, ask).await.map_err(|declined| declined.error)
     }
 
-    /// Asks one seed after the other, until one gives what is asked for.
+    /// Runs `ask` against each seed in order until one succeeds.
     async fn ask_all<T, F>(
         &self,
         invitation: &Invitation,
@@ -269,9 +267,8 @@ impl Joiner {
                 Ok(given) => return Ok(given),
                 Err(error) => error,
             };
-            // If only this seed, or only this moment, stands in the way, another seed may let this
-            // node in. A seed that answers for another Data Center has left this one or was removed
-            // from it.
+            // Try the next seed if the failure is specific to this seed or transient. A seed that
+            // belongs to another cluster has left this one or was removed.
             if !error.is_of_one_seed() {
                 return Err(Declined { may_pass: false, error });
             }
@@ -287,7 +284,8 @@ impl Joiner {
         }))
     }
 
-    /// Asks a seed to let this node in, up to the seed's welcome. Neither side has written anything then.
+    /// Sends the join request and waits for the seed's welcome. Neither side has written anything
+    /// at that point.
     async fn request(
         &self,
         invitation: &Invitation,
@@ -349,8 +347,7 @@ impl Joiner {
         let Return { mut replica, commit, .. } = nothing.returned(holdings, self.clock.now());
         let mut outputs = Outputs { commit, ..Outputs::default() };
         self.steps.take(Steps::SETTINGS, outputs.commit.ops.len().to_string());
-        // Once a seed has let this node in, it is a member, whatever becomes of it. So the disk is
-        // tried before.
+        // An admission makes this node a member even if it then fails, so test the disk first.
         let tried = self.store.try_out(replica.bytes() + ROOM_FOR_THE_ADMISSION).await;
         tried.map_err(|error| JoinError::Disk { seed: seed.clone(), error })?;
         write(&mut send, &JoinerFrame::Ready).await?;
@@ -386,17 +383,17 @@ fn checked(changes: Vec<ByteBuf>) -> Result<Vec<SignedChange>, JoinError> {
     verified(changes).map_err(|e| JoinError::BrokeOff(e.to_string()))
 }
 
-/// Tries a seed's addresses, all at once.
+/// Dials all addresses of a seed concurrently.
 async fn reach(seed: &Seed, dialler: &impl Dialler, tried: &mut Vec<String>) -> Option<Connection> {
     let dial = |address: Address| async move {
-        // If no address of a name answers, the dialler itself ends first, and tells to which
-        // addresses the name led. So a name gets more time.
+        // A name gets more time, so that the dialler times out first and reports the resolved
+        // addresses.
         let patience = if address.ip().is_some() { DIAL_TIMEOUT } else { 2 * DIAL_TIMEOUT };
         let mut full = 0..FULL_TRIES;
         let dialling = async {
             loop {
                 match dialler.dial(seed.node, address.clone()).await {
-                    // Its room is used up by strangers, and becomes free all the time.
+                    // The seed's pre-authentication slots are full, but they turn over quickly.
                     Err(NotDialled::Full) if full.next().is_some() => {
                         let wait = rand::rng().random_range(BUSY_WAIT_MS);
                         tokio::time::sleep(Duration::from_millis(wait)).await;
@@ -466,8 +463,7 @@ mod tests {
         JoinError::Refused { member: "pve-1".into(), refusal }
     }
 
-    /// The error of the last seed was shown, however little it told, and a busy seed was asked
-    /// again only if it was the last one.
+    /// The position of a seed in the list must not decide which error is shown or whether to retry.
     #[test]
     fn of_what_several_seeds_said_the_most_telling_is_shown_and_the_busy_are_asked_again() {
         let clock_off = || refused(Refusal::ClockOff { ahead_ms: 1, member: "pve-1".into() });
@@ -485,7 +481,7 @@ mod tests {
         assert!(!declined(clock_off()).and(declined(elsewhere())).may_pass);
     }
 
-    /// Has no room for callers a few times, and then does not answer.
+    /// A dialler that reports a full seed a few times, then no response.
     struct FullFor(AtomicUsize);
 
     impl Dialler for FullFor {
@@ -496,8 +492,8 @@ mod tests {
         }
     }
 
-    /// Strangers used up the room of the only seed for a moment, and the joiner said that it could not
-    /// be reached.
+    /// A seed whose slots are briefly taken by unauthenticated peers must not be reported as
+    /// unreachable.
     #[tokio::test(start_paused = true)]
     async fn a_seed_without_room_is_dialled_again_a_few_times() {
         let seed =

@@ -1,5 +1,4 @@
-//! Judges what a joiner asks for by the roster as it is at that moment, and tells what its
-//! admission writes.
+//! Validates a join request against the current roster and builds the edits that admit the joiner.
 
 use std::net::SocketAddr;
 
@@ -13,17 +12,17 @@ use peerage_types::skew::ClockOff;
 
 use crate::replica::Edits;
 
-/// What a joiner asks for, and what its proof is tied to.
+/// A join request with its connection details.
 #[derive(Clone)]
 pub(super) struct Asks {
     pub(super) request: JoinRequest,
     pub(super) joiner: NodeId,
     pub(super) binding: Binding,
-    /// The address from which its packets come.
+    /// The source address of the joiner's packets.
     pub(super) remote: SocketAddr,
 }
 
-/// What a verdict needs beside the roster.
+/// The inputs for validating a join request, other than the roster.
 pub(super) struct Bench {
     pub(super) me: NodeId,
     pub(super) datacenter: DataCenterId,
@@ -32,7 +31,7 @@ pub(super) struct Bench {
 }
 
 impl Bench {
-    /// Whether this member lets the joiner in, and as whom.
+    /// Decides whether to admit the joiner, and under which name.
     pub(super) fn judge(&self, roster: &Roster, asks: &Asks) -> Result<Judged, Refusal> {
         let member = Judge {
             me: self.me,
@@ -47,8 +46,8 @@ impl Bench {
         judge(&member, &asks.request, asks.joiner, &asks.binding)
     }
 
-    /// What an admission writes: the invitation where it is not on record, the end of the member that
-    /// is replaced, and the admission.
+    /// Returns the edits of an admission: the invitation if it is not recorded yet, the removal of
+    /// a replaced member, and the admission itself.
     pub(super) fn admitting(
         &self,
         roster: &Roster,
@@ -57,9 +56,9 @@ impl Bench {
         seen: &[SocketAddr],
     ) -> Edits {
         let Asks { request, joiner, .. } = asks;
-        // A joiner that is a member already is admitted anew, too. It may have left without this
-        // node having heard of it, and the later of the two records holds. Such a member used up
-        // the invitation that it was first let in by, and no other.
+        // An existing member is admitted again, because it may have left without this node knowing,
+        // and the later record wins. It still counts only against the invitation with which it
+        // first joined.
         let member = roster.member(joiner).filter(|member| member.is_current());
         let invite = member.map_or(Some(judged.terms.invite), |member| member.invite);
         let at_ms = self.wall_ms;
@@ -72,7 +71,8 @@ impl Bench {
         }
         let edit = match &judged.replaces {
             Some(replaced) => {
-                // The joiner takes over the name only where its admission follows at once.
+                // The joiner takes over the name only if its admission directly follows the
+                // removal.
                 edits.push((member_path(replaced), roster.removal(self.me, at_ms)));
                 Roster::in_place_of(replaced, edit)
             }
@@ -83,8 +83,8 @@ impl Bench {
     }
 }
 
-/// The invitation of a request, if no record of it is known here. Its issuer may be gone with that
-/// record, and all members have to know how many nodes the invitation admits.
+/// Returns the request's invitation if it is not recorded here. Its issuer may have disappeared
+/// with the only record, and all members need to know its use limit.
 fn not_on_record(roster: &Roster, request: &JoinRequest) -> Option<Invitation> {
     let signature = request.terms_signature.as_slice().try_into().ok()?;
     let invitation = Invitation::verify(&request.terms, signature).ok()?;

@@ -1,6 +1,5 @@
-//! How a host becomes a member. The member that is asked lets the host in (`admit`), and the host
-//! takes over the data of the Data Center ([`join`]). [`past`] keeps how an earlier membership
-//! ended.
+//! The join protocol. The seed admits the host (`admit`), and the host receives the cluster's data
+//! ([`join`]). [`past`] records how a previous membership ended.
 
 mod admit;
 mod dialling_back;

@@ -1,9 +1,8 @@
-//! Keeps how this node's last membership ended, for nodes that still take this node for a member.
+//! Records how this node's last membership ended, for nodes that still consider it a member.
 //!
-//! If a node left or was removed while it reached nobody, members that did not hear of it look for
-//! the node. It tells them how its membership ended, with the signed change that ended it. Before
-//! that change it shows the admissions that it wrote, since a member that has heard of the end
-//! accepts no further admission on the word of this node.
+//! If a node left or was removed while partitioned, other members keep dialling it. It responds
+//! with the signed change that ended its membership. The admissions that it wrote come before that
+//! change, because a member that knows of the end accepts no further admissions from this node.
 
 use peerage_cluster::roster::{Roster, admissions_by, ending_of, member_path};
 use peerage_cluster::wire::{Refusal, RefusalCode, proof};
@@ -13,19 +12,19 @@ use peerage_types::id::{DataCenterId, NodeId};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-/// How many changes of a proof, or of evidence, are shown and looked at.
+/// Maximum number of changes sent or examined in a proof or in evidence.
 pub(crate) const PROOF_CHANGES_MAX: usize = 8;
 
-/// How many bytes the disk may keep of it.
+/// Maximum encoded size of the record.
 const PAST_BYTES_MAX: usize = 64 * 1024;
 
-/// A membership that ended, as the disk keeps it until the node is in the same Data Center again.
+/// A record of an ended membership. It is kept on disk until the node rejoins the same cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Past {
     /// The Data Center.
     pub datacenter: DataCenterId,
-    /// How it ended, in words that follow on the node's name: `was removed from North by root on
-    /// pve-1`.
+    /// How it ended, as a phrase that follows the node's name:
+    /// `was removed from North by root on pve-1`.
     pub how: String,
     /// The admissions that the node wrote, then the changes that ended its own membership; at most
     /// `PROOF_CHANGES_MAX`.
@@ -33,7 +32,7 @@ pub struct Past {
 }
 
 impl Past {
-    /// The end of a node's membership as its replica holds it.
+    /// Builds the record for `node` from its replica.
     pub fn of(replica: &Replica, node: &NodeId, how: String) -> Self {
         let roster = Roster::of(replica);
         let ends = ending_of(replica, &roster, node);
@@ -43,17 +42,17 @@ impl Past {
         Self { datacenter: replica.datacenter(), how, evidence }
     }
 
-    /// Its form on disk.
+    /// Encodes the record for storage.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads what a disk keeps; `None` where that is nothing of the kind.
+    /// Decodes a stored record. Returns `None` if it is invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         codec::decode(bytes, PAST_BYTES_MAX).ok()
     }
 
-    /// Whether it ended by a removal of the node, as the change that ended it says.
+    /// Whether the evidence shows that the node was removed.
     pub fn says_removed(&self, node: &NodeId) -> bool {
         let end = self.evidence.last().map(|bytes| SignedChange::trust(bytes.to_vec().into()));
         end.is_some_and(|end| {
@@ -61,7 +60,7 @@ impl Past {
         })
     }
 
-    /// The refusal for a node that takes this node for a member of that Data Center.
+    /// Returns the refusal for a peer that still considers this node a member.
     pub fn refusal(&self, code: RefusalCode) -> Refusal {
         let evidence = self.evidence.clone();
         Refusal { evidence, ..Refusal::new(code, format!("the node that answers {}", self.how)) }
@@ -96,8 +95,8 @@ mod tests {
         write(replica, member, edit, wall_ms);
     }
 
-    /// The end comes last, because a node that has merged it takes no admission by this node after
-    /// it.
+    /// The end comes last, because a node that has merged it accepts no further admissions by this
+    /// node.
     #[test]
     fn the_past_shows_the_latest_admissions_and_then_the_end_and_fits_in_an_answer() {
         let datacenter = DataCenterId::founded(&key(1).node_id(), 1001);
@@ -123,7 +122,7 @@ mod tests {
         assert_eq!(Past::decode(b"something else"), None);
     }
 
-    /// A node that is upgraded reads what it kept before.
+    /// An upgraded node must be able to read its old record.
     #[test]
     fn the_form_on_disk_stays() {
         let past = Past {

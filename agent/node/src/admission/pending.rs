@@ -1,5 +1,5 @@
-//! Keeps the admissions that are under way here, or that other members asked about. So an
-//! invitation is not used too often, and no two hosts with one key are let in at once.
+//! Tracks admissions in progress, here and on other members. This enforces the use limit of
+//! invitations and prevents two hosts with the same key from joining concurrently.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,21 +12,21 @@ use tokio::time::Instant;
 
 use super::together::Together;
 
-/// How long an admission under way counts as a use of its invitation.
+/// How long a pending admission counts as a use of its invitation.
 const PENDING_FOR: Duration = Duration::from_secs(30);
 
-/// The admissions that are under way, as uses of their invitations.
+/// The admissions in progress, by invitation.
 #[derive(Debug, Default)]
 pub struct Pending {
     invites: Mutex<BTreeMap<InviteId, BTreeMap<NodeId, Instant>>>,
-    /// The joiners that are being served here, from which address, and how many times.
+    /// The joiners being served here, with their address and number of connections.
     served: Mutex<BTreeMap<NodeId, (SocketAddr, usize)>>,
     pub(super) together: Together,
 }
 
 impl Pending {
-    /// Notes that a node is about to be admitted; tells which other nodes are about to be admitted
-    /// with the same invitation.
+    /// Records a pending admission. Returns the other nodes that are pending with the same
+    /// invitation.
     pub(super) fn note(&self, invite: InviteId, joiner: NodeId) -> Vec<NodeId> {
         let now = Instant::now();
         let mut invites = self.invites.lock().unwrap_or_else(PoisonError::into_inner);
@@ -39,8 +39,8 @@ impl Pending {
         joiners.keys().filter(|node| **node != joiner).take(LISTED_MAX).copied().collect()
     }
 
-    /// Begins to serve a joiner; `None` while another host with its key is being served, which may
-    /// be a copy of it. A joiner that asks again from the same address is the same host.
+    /// Registers a joiner as being served. Returns `None` if a host with the same key, possibly a
+    /// clone, is being served from another address.
     pub(super) fn serve(&self, joiner: NodeId, remote: SocketAddr) -> Option<Served<'_>> {
         let mut served = self.served();
         let (first, times) = served.entry(joiner).or_insert((remote, 0));
@@ -53,7 +53,7 @@ impl Pending {
         self.served.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Forgets an admission that is over.
+    /// Removes a finished admission.
     fn forget(&self, invite: InviteId, joiner: NodeId) {
         let mut invites = self.invites.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(joiners) = invites.get_mut(&invite) {
@@ -62,7 +62,7 @@ impl Pending {
     }
 }
 
-/// A joiner that is being served, until this is dropped.
+/// Marks a joiner as being served until dropped.
 pub(super) struct Served<'a> {
     pending: &'a Pending,
     joiner: NodeId,
@@ -80,7 +80,7 @@ impl Drop for Served<'_> {
     }
 }
 
-/// Forgets an admission under way when it is over, however it ended.
+/// Removes a pending admission when dropped, whatever the outcome.
 pub(super) struct Forgotten<'a> {
     pub(super) pending: &'a Pending,
     pub(super) invite: InviteId,
@@ -97,7 +97,7 @@ impl Drop for Forgotten<'_> {
 mod tests {
     use super::*;
 
-    /// Two hosts with one key were both let in, as one member, and one was refused a second later.
+    /// Otherwise two hosts with one key would both be admitted as the same member.
     #[test]
     fn of_two_hosts_with_one_key_one_is_served_at_a_time_and_the_same_may_ask_again() {
         let (pending, joiner) = (Pending::default(), NodeId([1; 32]));

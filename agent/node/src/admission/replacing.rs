@@ -1,4 +1,4 @@
-//! Lets a joiner in under the name or key of a member only if that member is not there.
+//! Checks that a member is absent before a joiner may take over its name or key.
 
 use peerage_cluster::admission::refusal::Refusal;
 use peerage_cluster::admission::verdict::Judged;
@@ -9,8 +9,8 @@ use super::admit::Admitter;
 use super::surroundings::{Presence, Surroundings};
 
 impl<S: Surroundings> Admitter<S> {
-    /// A member may ask to be let in again after a crash. But if an agent with its key is alive as
-    /// that member, the joiner is another host, with a copy of the key.
+    /// Rejects a joiner whose key belongs to a running member. A member may rejoin after a crash,
+    /// but if its agent is alive, the joiner is a clone.
     pub(super) async fn check_copy(&self, joiner: NodeId) -> Result<(), Refusal> {
         let place = match joiner == self.me {
             true => Some("on the host that was asked".to_owned()),
@@ -20,8 +20,8 @@ impl<S: Surroundings> Admitter<S> {
         place.map_or(Ok(()), |place| Err(Refusal::Copy { name, place }))
     }
 
-    /// A member is replaced only if it is gone: it must not answer this node, and this node must
-    /// not be the one that is cut off.
+    /// Checks that the member to be replaced is gone: it must not respond, and this node must not
+    /// be the partitioned one.
     pub(super) async fn check_gone(&self, judged: &Judged) -> Result<(), Refusal> {
         let Some(holder) = judged.replaces else { return Ok(()) };
         let presence = match holder == self.me {
@@ -41,8 +41,7 @@ impl<S: Surroundings> Admitter<S> {
             Presence::Gone => {
                 let others = roster.others(self.me).filter(|other| *other != holder).count();
                 let alive = self.surroundings.alive().len();
-                // If the members are in two halves that do not see each other, neither half
-                // replaces anybody.
+                // Require a majority, so that neither half of an even split replaces a member.
                 if others == 0 || alive * 2 > others {
                     return Ok(());
                 }

@@ -1,4 +1,4 @@
-//! What a node that belongs to no Data Center tells a joiner.
+//! A standalone node's response to a joiner.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use quinn::Connection;
 use super::exchange::{AdmissionError, first_request, in_time, refuse};
 use super::past::Past;
 
-/// Tells a joiner that this node belongs to no Data Center, and how it came to be out of the Data
-/// Center that the joiner looks for.
+/// Rejects a joiner because this node is not in a cluster. If it used to be in the requested
+/// cluster, the refusal explains how that ended.
 ///
 /// # Errors
 /// [`AdmissionError`].

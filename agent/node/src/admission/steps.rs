@@ -1,11 +1,11 @@
-//! How far this node has come on its way into a Data Center, for whoever looks meanwhile.
+//! Progress reporting for a running join.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The steps that were taken. Cheap to clone; clones share them.
+/// A cloneable handle to the progress of a join.
 #[derive(Debug, Clone, Default)]
 pub struct Steps(Arc<Mutex<Option<Way>>>);
 
@@ -15,35 +15,34 @@ struct Way {
     steps: Vec<Step>,
 }
 
-/// A step that was taken.
+/// A completed step of a join.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
-    /// Its word.
+    /// The step's identifier.
     pub word: &'static str,
-    /// Whom or what it is about.
+    /// The step's subject, such as an address or a seed name.
     pub detail: String,
-    /// How long after the beginning.
+    /// The time since the join started.
     pub after: Duration,
 }
 
 impl Steps {
-    /// The first step: a seed answers at an address. What another seed was asked before does not count
-    /// any more.
+    /// The first step: a seed has responded. It resets the progress made with earlier seeds.
     pub const REACHED: &'static str = "reached";
-    /// The seed lets this node in, and has reached it at its own addresses.
+    /// The seed has accepted the request and dialled this node back.
     pub const WELCOME: &'static str = "welcome";
-    /// The settings are here.
+    /// The settings have been received.
     pub const SETTINGS: &'static str = "settings";
     /// The seed has admitted this node.
     pub const ADMITTED: &'static str = "admitted";
 
-    /// Begins the way, which ends when the guard is dropped.
+    /// Starts tracking a join, until the returned guard is dropped.
     pub fn begin(&self) -> OnTheWay {
         *self.way() = Some(Way { begun: Instant::now(), steps: Vec::new() });
         OnTheWay(self.clone())
     }
 
-    /// Notes a step.
+    /// Records a completed step.
     pub fn take(&self, word: &'static str, detail: impl Into<String>) {
         if let Some(way) = &mut *self.way() {
             if word == Self::REACHED {
@@ -54,7 +53,7 @@ impl Steps {
         }
     }
 
-    /// The steps that were taken so far; `None` where nobody is on the way.
+    /// Returns the steps so far, or `None` if no join is running.
     pub fn taken(&self) -> Option<Vec<Step>> {
         self.way().as_ref().map(|way| way.steps.clone())
     }
@@ -64,7 +63,7 @@ impl Steps {
     }
 }
 
-/// A node that is on its way, for as long as this value lives.
+/// Clears the join progress when dropped.
 #[derive(Debug)]
 pub struct OnTheWay(Steps);
 

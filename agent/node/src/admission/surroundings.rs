@@ -1,4 +1,4 @@
-//! What a member that admits needs of the world around it.
+//! The network interface that admission depends on.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -7,45 +7,43 @@ use peerage_cluster::admission::exchange::{UsesAnswer, UsesQuestion};
 use peerage_types::id::NodeId;
 use peerage_types::skew::ClockOff;
 
-/// What admitting needs of the mesh.
+/// The mesh operations needed to admit a node.
 pub trait Surroundings: Send + Sync + 'static {
-    /// Dials a node at an address, from a port that the node has not seen, as a stranger would, and
-    /// hangs up.
+    /// Dials a node from a fresh port, as an unrelated host would, and disconnects.
     fn dial_back(
         &self,
         node: NodeId,
         address: SocketAddr,
     ) -> impl Future<Output = Result<(), String>> + Send;
 
-    /// Asks a member how often an invitation was used; none where it does not answer.
+    /// Asks a member how often an invitation has been used. Returns `None` if it does not respond.
     fn ask_uses(
         &self,
         member: NodeId,
         question: UsesQuestion,
     ) -> impl Future<Output = Option<UsesAnswer>> + Send;
 
-    /// The members that are believed to be alive, without this node.
+    /// Returns the other members that are believed to be alive.
     fn alive(&self) -> BTreeSet<NodeId>;
 
-    /// How far this node's own clock is off, where it is known to be wrong.
+    /// Returns this node's clock offset, if its clock is known to be wrong.
     fn clock_off(&self) -> Option<ClockOff>;
 
-    /// Where an agent with this member's key is alive as that member; `None` if no such agent shows
-    /// itself.
+    /// Describes where an agent with this member's key is running as that member. Returns `None` if
+    /// none responds.
     fn lives(&self, member: NodeId) -> impl Future<Output = Option<String>> + Send;
 
-    /// Whether a member is there, as far as this node can tell. It dials the member if it has no
-    /// other sign of it.
+    /// Checks whether a member is present, dialling it if there is no other evidence.
     fn presence(&self, member: NodeId) -> impl Future<Output = Presence> + Send;
 }
 
-/// Whether a member is there that a joiner asks to replace.
+/// The presence of a member that a joiner wants to replace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Presence {
-    /// It is down, and stays silent when it is called.
+    /// The member is down and does not respond to a dial.
     Gone,
-    /// It is not there, but may be back in a moment: what is known of it.
+    /// The member is absent but may return soon. Holds the reason.
     Lately(String),
-    /// It is there: what shows it.
+    /// The member is present. Holds the evidence.
     There(String),
 }

@@ -1,8 +1,8 @@
-//! Joiners that are served at the same time are let in together.
+//! Batches concurrent admissions.
 //!
-//! Each change of the roster makes every node verify a signature, commit, and go through all members. So a
-//! joiner that is ready waits for the others that are being served, and their admissions share one commit and
-//! one push. A joiner that comes alone never waits.
+//! Each roster change makes every node verify a signature, commit and iterate over all members. A
+//! ready joiner therefore waits for the others being served, so that their admissions share one
+//! commit and one push. A single joiner never waits.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -10,20 +10,20 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-/// The joiners that are on their way to an admission here.
+/// A barrier for the joiners that are being admitted here.
 #[derive(Debug, Default)]
 pub(super) struct Together {
     /// How many of them are not ready yet.
     preparing: AtomicUsize,
-    /// Lets those go on that are ready.
+    /// Releases the joiners that are ready.
     release: Notify,
 }
 
-/// A joiner that is not ready yet. Once this is dropped, nobody waits for it.
+/// A joiner that is not ready yet. The batch stops waiting for it when this is dropped.
 pub(super) struct Preparing<'a>(&'a Together);
 
 impl Together {
-    /// A joiner begins to get ready.
+    /// Adds a joiner to the batch.
     pub(super) fn prepare(&self) -> Preparing<'_> {
         self.preparing.fetch_add(1, Ordering::Relaxed);
         Preparing(self)
@@ -31,7 +31,8 @@ impl Together {
 }
 
 impl Preparing<'_> {
-    /// The joiner is ready. Returns when all others are, too, or when one of them has waited for `wait`.
+    /// Marks the joiner as ready. Waits until all others are ready, or any of them has waited for
+    /// `wait`.
     pub(super) async fn ready(self, wait: Duration) {
         let release = &self.0.release;
         let released = release.notified();
@@ -59,7 +60,7 @@ mod tests {
 
     const WAIT: Duration = Duration::from_millis(100);
 
-    /// After how many milliseconds a joiner goes on that needs so many to get ready.
+    /// Returns after how many milliseconds a joiner is released that takes `needs_ms` to get ready.
     async fn goes_on(together: &Together, needs_ms: u64) -> u128 {
         let (preparing, begun) = (together.prepare(), Instant::now());
         sleep(Duration::from_millis(needs_ms)).await;

@@ -1,4 +1,5 @@
-//! Members tell each other how often an invitation was used, so that it is not used twice at once.
+//! Queries other members for an invitation's use count, so that concurrent joins cannot exceed its
+//! limit.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,11 +20,11 @@ use super::exchange::{AdmissionError, within};
 use super::pending::Pending;
 use super::surroundings::Surroundings;
 
-/// How long other members may take to say how often an invitation was used.
+/// Timeout for a member's response to a use-count query.
 const USES_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<S: Surroundings> Admitter<S> {
-    /// Asks the members alive, so that an invitation is not used twice at once.
+    /// Checks with the live members that the invitation has uses left.
     pub(super) async fn check_uses(&self, terms: &Terms, joiner: NodeId) -> Result<(), Refusal> {
         if !terms.needs_asking(self.me) {
             return Ok(());
@@ -59,9 +60,8 @@ impl<S: Surroundings> Admitter<S> {
         let admitted = answers.iter().flat_map(|answer| &answer.admitted).copied();
         let mut used: BTreeSet<_> = admitted.filter(|id| *id != joiner).collect();
         uses_left(terms, used.len())?;
-        // If two joiners are let in at once, the one with the lower id goes first, on every member.
-        // Its admission may still fail, so the other joiner is told to come again, and not that the
-        // invitation is used up.
+        // Of two concurrent joiners, the lower id wins on every member. Its admission may still
+        // fail, so the other gets a retryable refusal instead of "used up".
         used.extend(answers.iter().flat_map(|a| &a.pending).filter(|id| **id < joiner));
         uses_left(terms, used.len()).map_err(|_| {
             Refusal::Busy("other nodes are just being let in by the same Join Information".into())
@@ -69,7 +69,7 @@ impl<S: Surroundings> Admitter<S> {
     }
 }
 
-/// Answers another member's question, and notes that it is about to admit.
+/// Builds the response to a use-count query, and records the pending admission.
 fn answer_uses(roster: &Roster, pending: &Pending, question: UsesQuestion) -> UsesAnswer {
     let admitted = roster.admitted_with(&question.invite).take(LISTED_MAX).collect();
     let revoked = roster.invite(&question.invite).is_some_and(|record| record.revoked);
@@ -77,7 +77,7 @@ fn answer_uses(roster: &Roster, pending: &Pending, question: UsesQuestion) -> Us
     UsesAnswer { admitted, pending, revoked }
 }
 
-/// Answers the question that a member asks on a stream.
+/// Serves a use-count query on a stream.
 ///
 /// # Errors
 /// [`AdmissionError`].

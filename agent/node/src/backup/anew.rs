@@ -1,4 +1,4 @@
-//! What a new Data Center takes over of a backup.
+//! Restores a backup into a new cluster.
 
 use peerage_cluster::roster::{Roster, one_name};
 use peerage_crdt::{Document, Edit, Field, Path, SignedChange};
@@ -10,18 +10,18 @@ use serde_json::Value;
 
 use super::Backup;
 
-/// What is to be written in the new Data Center.
+/// The edits that import a backup into a new cluster.
 #[derive(Debug)]
 pub struct Anew {
-    /// The edits, each for another document.
+    /// The edits, one per document.
     pub edits: Vec<(Path, Edit)>,
-    /// What is left out beside members, invitations and tokens, in words.
+    /// Messages about the data that is omitted, other than members, invitations and tokens.
     pub left_out: Vec<String>,
 }
 
 impl Backup {
-    /// The settings as they show, and who may do what, for a new Data Center with this node as its only
-    /// member. The node has the place of the one that it was there, or else of the one that had its name.
+    /// Returns the current settings and permissions as edits for a new cluster whose only member is
+    /// this node. The node takes the place of the old member with its id, or else with its name.
     pub fn anew(&self, me: NodeId, name: &str, touch: &Touch) -> Anew {
         let shown = |(path, document): (&Path, &Document)| {
             let fields = document.fields().map(|(field, value, _)| (field.clone(), value.clone()));

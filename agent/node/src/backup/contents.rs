@@ -1,11 +1,11 @@
-//! What a backup holds, in the terms of the api.
+//! Summarizes a backup for the API.
 
 use peerage_api::backup::BackupContents;
 
 use super::Backup;
 
 impl Backup {
-    /// What it holds.
+    /// Returns a summary of the backup's contents.
     pub fn contents(&self) -> BackupContents {
         let Self { file, replica, roster, access } = self;
         let invitations = roster.invites().filter(|invite| !invite.revoked);

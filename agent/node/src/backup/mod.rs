@@ -1,7 +1,7 @@
-//! A backup, read without an agent: what it holds, and what a new Data Center takes over of it.
+//! Reads a backup without an agent: its contents, and the parts that a new cluster can import.
 //!
-//! Every change in it is verified by its signature, as one that arrives from another node is. So a backup
-//! that was altered is told from one that was made so.
+//! The signature of every change is verified, as for changes from another node, so tampering is
+//! detected.
 
 mod anew;
 mod contents;
@@ -21,20 +21,20 @@ pub use peerage_store::Unreadable;
 
 pub use anew::Anew;
 
-/// What a backup says.
+/// A parsed and verified backup.
 #[derive(Debug)]
 pub struct Backup {
     /// The file.
     pub file: store::Backup,
-    /// All that was decided in the Data Center.
+    /// The cluster's replicated state.
     pub replica: Replica,
     /// Its members.
     pub roster: Arc<Roster>,
-    /// Who may do what there.
+    /// The users and their permissions.
     pub access: Access,
 }
 
-/// Why a backup is of no use.
+/// Why a backup is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// It cannot be read.
@@ -48,14 +48,14 @@ pub enum BackupError {
         /// What is damaged.
         damage: String,
     },
-    /// It holds nothing of a Data Center.
+    /// It contains no cluster data.
     #[error("{} holds nothing of a Data Center", .0.display())]
     Empty(PathBuf),
 }
 
 impl Backup {
-    /// Reads a backup file, which must be whole, or the folder of a backup that a node kept, of which what is
-    /// left counts.
+    /// Reads a backup file, which must be undamaged, or a node's archive directory, from which any
+    /// readable data is used.
     ///
     /// # Errors
     /// [`BackupError`].
@@ -64,7 +64,7 @@ impl Backup {
         if path.is_dir() { Ok(backup) } else { backup.whole(path) }
     }
 
-    /// What an open file says; `path` is what it is called.
+    /// Verifies and loads an opened backup. `path` is used in errors.
     ///
     /// # Errors
     /// [`BackupError::Empty`].
@@ -85,7 +85,7 @@ impl Backup {
         Ok(Self { file, replica, roster: Arc::new(roster), access })
     }
 
-    /// The same backup, if nothing of it is damaged.
+    /// Returns the backup if it is undamaged.
     ///
     /// # Errors
     /// [`BackupError::Damaged`].

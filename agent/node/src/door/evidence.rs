@@ -1,7 +1,7 @@
-//! Proofs of who belongs and who no longer does, as this node shows them to nodes that dial it and
-//! hears them from those: chains of admissions, and the changes by which memberships ended.
+//! Membership proofs exchanged with peers: chains of admissions, and the changes that ended a
+//! membership.
 //!
-//! Nothing is taken in from a node that is not a member here: a node that was put out has no say.
+//! Changes written by non-members, including removed nodes, are never merged.
 
 use std::sync::Arc;
 
@@ -15,10 +15,10 @@ use tracing::warn;
 use crate::admission::past::PROOF_CHANGES_MAX;
 use crate::replica::ReplicaHandle;
 
-/// Merges those admissions of a proof that a current member wrote, and the objection of a node to its
-/// removal, if that waits for one. The roster is asked again after each: an admission may be genuine
-/// and yet be of another Data Center, or of a node that was removed since, and then the node that it
-/// admits gets no right to admit the next one.
+/// Merges the admissions in a proof that were written by a current member, and a node's objection
+/// to its pending removal. The roster is re-read after each change: a genuine admission may belong
+/// to another cluster or name a node that has since been removed, and such a node must not admit
+/// the next one.
 pub(super) async fn merge_proof(replica: &ReplicaHandle, proof: &[ByteBuf]) {
     for bytes in proof.iter().take(PROOF_CHANGES_MAX) {
         let Ok(change) = SignedChange::verify(Arc::from(bytes.as_slice())) else { return };
@@ -36,8 +36,8 @@ pub(super) async fn merge_proof(replica: &ReplicaHandle, proof: &[ByteBuf]) {
     }
 }
 
-/// Whether this node never heard of the admission that a node shows, which is the last of its
-/// proof. After [`merge_proof`] that means that nobody wrote it who could let anyone in.
+/// Whether the peer's own admission, the last change of its proof, is unknown here. After
+/// [`merge_proof`], this means that its writer was not allowed to admit nodes.
 pub(super) async fn shows_news(replica: &ReplicaHandle, proof: &[ByteBuf]) -> bool {
     let shown = proof.iter().take(PROOF_CHANGES_MAX).next_back();
     let Some(own) = shown.and_then(|b| SignedChange::verify(Arc::from(b.as_slice())).ok()) else {
@@ -47,7 +47,7 @@ pub(super) async fn shows_news(replica: &ReplicaHandle, proof: &[ByteBuf]) -> bo
     is_known.await.is_ok_and(|is_known| !is_known)
 }
 
-/// Tells a node how its membership ended, with the change that ended it.
+/// Builds the refusal for an ex-member, with the change that ended its membership as evidence.
 pub(super) async fn refuse_ended(
     replica: &ReplicaHandle,
     roster: &Roster,
@@ -64,17 +64,15 @@ pub(super) async fn refuse_ended(
     Refusal { evidence, ..Refusal::new(code, how.trim_start_matches("was ")) }
 }
 
-/// Tells a stranger that the admission that it shows does not count here. Where the membership of
-/// the admission's writer had ended before, as this node heard it, the change that ended it comes
-/// along.
+/// Builds the refusal for a peer whose admission is not valid here. If the admitting node's
+/// membership had already ended, the change that ended it is included as evidence.
 pub(super) async fn refuse_stranger(
     replica: &ReplicaHandle,
     roster: &Roster,
     proof: &[ByteBuf],
 ) -> Refusal {
     let message = "this node has not heard of an admission of yours";
-    // The stranger's own admission comes last, and before it the admission of the node that let it
-    // in.
+    // The peer's own admission is last, preceded by that of the node that admitted it.
     for bytes in proof.iter().take(PROOF_CHANGES_MAX).rev() {
         let Ok(change) = SignedChange::verify(Arc::from(bytes.as_slice())) else { break };
         let writer = change.dot.writer.node;
@@ -90,14 +88,14 @@ pub(super) async fn refuse_stranger(
     Refusal::new(RefusalCode::NotMember, message)
 }
 
-/// The changes that ended a membership, as evidence.
+/// Returns the changes that ended a membership, as evidence.
 async fn ending(replica: &ReplicaHandle, node: NodeId) -> Vec<ByteBuf> {
     let roster = replica.views().borrow().roster.clone();
     let changes = replica.read(move |replica| ending_of(replica, &roster, &node)).await;
     proof(&changes.unwrap_or_default())
 }
 
-/// How a membership ended, in words that follow on the node's name.
+/// Describes how a membership ended, as a phrase that follows the node's name.
 fn how_it_ended(roster: &Roster, standing: &Standing) -> String {
     let datacenter = &roster.datacenter_name;
     let on = |node| roster.name_of(node);
@@ -125,8 +123,8 @@ mod tests {
         Keypair::from_seed([n; 32])
     }
 
-    /// A replica written by one node, and its changes as bytes of a proof. The Data Center is the one that
-    /// a node founded, which lets itself in at the time 1.
+    /// A replica written by one node, whose changes are returned as proof bytes. The cluster was
+    /// created by `founder` at time 1.
     struct Pen(Replica, Clock);
 
     impl Pen {
@@ -168,8 +166,8 @@ mod tests {
         assert!(replica.views().borrow().roster.is_current(&key(3).node_id()));
     }
 
-    /// The removed node's admission was genuine, and is still on its disk: if it shows that
-    /// admission again, its word must not count for that.
+    /// A removed node still has its genuine admission on disk. Replaying it must not restore the
+    /// right to admit.
     #[tokio::test]
     async fn a_removed_node_brings_nobody_in_by_showing_its_own_old_admission() {
         let mut founder = Pen::new(1, 1);

@@ -1,5 +1,5 @@
-//! Which peers get past the hello: members of the same Data Center, and nodes that prove to be
-//! members of whom this node has not heard yet.
+//! Authorizes peers in the hello exchange. Accepts members of this cluster, including unknown ones
+//! that prove their membership.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -21,20 +21,20 @@ use crate::door::refused::Refused;
 use crate::door::twins::Twins;
 use crate::membership::{End, Membership};
 
-/// The gate of one agent, in a Data Center or not.
+/// The agent's [`Gate`], for both standalone and member nodes.
 #[derive(Clone)]
 pub struct NodeGate {
     /// This node.
     pub me: NodeId,
     /// The membership; none while the node is standalone.
     pub membership: watch::Receiver<Option<Arc<Membership>>>,
-    /// Whether the node is just becoming a member.
+    /// Whether the node is currently creating or joining a cluster.
     pub entering: watch::Receiver<bool>,
-    /// How this node's last membership ended; none where it is in that Data Center again.
+    /// How this node's last membership ended. `None` once it has rejoined that cluster.
     pub past: watch::Receiver<Option<Arc<Past>>>,
-    /// The time.
+    /// The clock.
     pub clock: Clock,
-    /// The log's lines about nodes that refuse this one, so that they do not repeat.
+    /// Throttles log messages about nodes that reject this one.
     pub refusals: Arc<Lines<(NodeId, String)>>,
 }
 
@@ -43,12 +43,12 @@ impl NodeGate {
         self.membership.borrow().clone()
     }
 
-    /// How this node's membership of a Data Center ended, if it was the last.
+    /// Returns this node's last membership, if it was in the given cluster.
     fn past_in(&self, datacenter: DataCenterId) -> Option<Arc<Past>> {
         self.past.borrow().clone().filter(|past| past.datacenter == datacenter)
     }
 
-    /// Whether a refusal shows that another host has this node's key, and was started before it.
+    /// Whether a refusal proves that another host with this node's key started earlier.
     fn is_twin(&self, refusal: &Refusal) -> bool {
         let own = self.hello().and_then(|hello| hello.start());
         let mut words = refusal.evidence.iter().filter_map(|bytes| TwinWord::decode(bytes));
@@ -59,7 +59,7 @@ impl NodeGate {
 
 impl Gate for NodeGate {
     async fn settled(&self) {
-        // An error means that the node is gone: then nothing will change any more.
+        // An error means that the node has been dropped, so there is nothing to wait for.
         let _ = self.entering.clone().wait_for(|entering| !entering).await;
     }
 
@@ -100,14 +100,13 @@ impl Gate for NodeGate {
         if roster.is_current(&peer) {
             return alone(&twins(), peer, hello, remote).await;
         }
-        // A node that is a stranger here, or that came back after it left, shows how it was
-        // admitted.
+        // A node that is unknown here, or has rejoined after leaving, must prove its admission.
         merge_proof(&membership.replica, &hello.proof).await;
         let roster = membership.roster();
         match roster.member(&peer).map(|member| &member.standing) {
             Some(Standing::Member) => alone(&twins(), peer, hello, remote).await,
-            // The peer came back after it left, and a node let it in whose membership had ended by
-            // then: that end is news to the peer, its own leaving is not.
+            // The peer rejoined through a node whose membership had already ended. Report that,
+            // since the peer already knows about its own earlier leave.
             Some(Standing::Left(_)) if shows_news(&membership.replica, &hello.proof).await => {
                 let proof = &hello.proof;
                 Verdict::Refuse(refuse_stranger(&membership.replica, &roster, proof).await)
@@ -142,8 +141,7 @@ impl Gate for NodeGate {
         tokio::spawn(async move {
             let name = membership.roster().name_of(&peer);
             match refusal.code {
-                // The peer left, or is just joining: what there is to know of that comes as an
-                // event.
+                // The peer has left or is still joining, which is reported as an event anyway.
                 RefusalCode::Standalone => debug!("{name} does not take this node in: {refusal}"),
                 _ => {
                     if let Some(repeated) = refusals.come((peer, refusal.to_string())) {
@@ -165,7 +163,7 @@ impl Gate for NodeGate {
     }
 }
 
-/// Welcomes a member that is the only one with its key.
+/// Accepts a member unless it has a duplicate identity.
 async fn alone(twins: &Twins, peer: NodeId, hello: &Hello, remote: SocketAddr) -> Verdict {
     match twins.check(peer, hello, remote).await {
         Ok(()) => Verdict::Welcome,

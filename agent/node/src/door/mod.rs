@@ -1,6 +1,6 @@
-//! Who gets past this node's door: joiners and members that dial it, and what each side shows the
-//! other about who belongs. What this room promises: nothing is believed of a caller that it cannot
-//! prove. [`unattended`] is the other direction: a host that was set up to join goes to a door itself.
+//! Authentication and authorization of joiners and members, and the membership proofs that they
+//! exchange. Invariant: no claim of a caller is trusted without proof. [`unattended`] covers the
+//! opposite direction, in which a preconfigured host joins by itself.
 
 mod evidence;
 pub mod gate;

@@ -1,7 +1,7 @@
-//! What a member learns when a peer that it dialled refuses it: how its own membership ended, how
-//! that of the node that admitted it ended, or how that of the peer ended.
+//! Handles the evidence in a refusal from a dialled peer: the end of this node's membership, of its
+//! admitter's, or of the peer's own.
 //!
-//! Nothing is taken in from a node that is not a member here: a node that was put out has no say.
+//! Evidence from non-members, including removed nodes, is never merged.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::admission::past::PROOF_CHANGES_MAX;
 use crate::membership::{Grounds, Members, Objections};
 use crate::replica::ReplicaHandle;
 
-/// A member that was refused.
+/// Processes refusals on behalf of this member.
 pub(super) struct Refused {
     pub(super) datacenter: DataCenterId,
     pub(super) members: Members,
@@ -25,7 +25,7 @@ pub(super) struct Refused {
 }
 
 impl Refused {
-    /// Takes in what came with the refusal.
+    /// Verifies and merges the evidence in a refusal.
     pub(super) async fn take_in(&self, peer: NodeId, refusal: &Refusal) {
         let changes = self.verified(&refusal.evidence);
         match refusal.code {
@@ -40,9 +40,8 @@ impl Refused {
         }
     }
 
-    /// Merges the changes by which this node's membership ended, as any change that comes from a
-    /// member. Its writer need not be known here: it may have joined after this node last heard of
-    /// anything.
+    /// Merges the changes that ended this node's membership, if the peer is a member. Their writer
+    /// need not be known here, since it may have joined while this node was out of contact.
     async fn own_end(&self, peer: NodeId, changes: Vec<SignedChange>) {
         let roster = self.members.roster();
         if changes.is_empty() {
@@ -60,8 +59,8 @@ impl Refused {
         }
     }
 
-    /// The peer does not accept this node's admission: of the nodes that admitted this one,
-    /// directly or through others, one was out before the peer heard of the admission.
+    /// Handles a peer that does not accept this node's admission, because a node in the admission
+    /// chain was out of the cluster before the peer learned of the admission.
     async fn void_admission(&self, peer: NodeId, changes: Vec<SignedChange>) {
         let me = self.members.me;
         let chain = self.replica.read(move |r| admission_chain(r, &me, PROOF_CHANGES_MAX)).await;
@@ -77,8 +76,8 @@ impl Refused {
         }
     }
 
-    /// The peer is no member any more, by its own word. Its admissions of other nodes are merged
-    /// with its end: it wrote them while it was a member, as far as anyone here had heard.
+    /// Handles a peer's proof that it is no longer a member. The admissions that it wrote are
+    /// merged too, since it was a member at the time as far as this node knows.
     async fn farewell(&self, peer: NodeId, changes: Vec<SignedChange>) {
         let ends = endings_in(changes.clone(), &peer);
         let roster = self.members.roster();
@@ -98,7 +97,7 @@ impl Refused {
         }
     }
 
-    /// The changes that are signed as they say, and belong to this Data Center.
+    /// Returns the changes that have a valid signature and belong to this cluster.
     fn verified(&self, evidence: &[ByteBuf]) -> Vec<SignedChange> {
         let changes = evidence.iter().take(PROOF_CHANGES_MAX);
         let changes = changes.filter_map(|b| SignedChange::verify(Arc::from(b.as_slice())).ok());

@@ -1,4 +1,4 @@
-//! This node as a seed: serves nodes that dial with the join protocol, with what the mesh knows.
+//! Serves join connections as a seed, and implements the admission transport on the mesh.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -25,18 +25,18 @@ use crate::membership::timekeeping::ClockStanding;
 use crate::membership::{Members, Objections};
 use crate::node::Node;
 
-/// How long a member that is to be replaced may take to answer a call.
+/// Timeout for probing a member that is to be replaced.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a host may take from its agent's goodbye until it is back, such as for a reboot.
+/// Time allowed for a host to return after its leave message, for example for a reboot.
 const RESTART_MAX: Duration = Duration::from_secs(300);
 
-/// How many refusals of joiners the log tells apart, by the joiner's address and the reason:
-/// strangers may come from hundreds of addresses, and each would have a line of its own.
+/// Maximum number of distinct (source, reason) pairs logged for rejected joiners. Unauthenticated
+/// peers may use hundreds of addresses.
 const REFUSALS_TOLD_APART: usize = 8;
 
-/// Serves joiners as they come, for as long as the mesh lives. Each joiner is dialled back from a
-/// socket of its own, which `bind` makes.
+/// Serves joiners for the lifetime of the mesh. Each is dialled back from a new socket created by
+/// `bind`.
 pub async fn serve_joiners(
     node: Arc<Node>,
     clock: Clock,
@@ -86,7 +86,7 @@ pub async fn serve_joiners(
     }
 }
 
-/// What the mesh knows and does for an admission.
+/// The mesh-backed admission transport.
 struct MeshSurroundings {
     members: Members,
     objections: Objections,
@@ -99,8 +99,8 @@ struct MeshSurroundings {
 }
 
 impl Surroundings for MeshSurroundings {
-    /// Dials from a socket of its own: to this node's usual port the joiner has spoken already, so
-    /// a firewall that lets in only answers would let in a dial from there.
+    /// Dials from a new socket. The joiner has already sent packets to this node's usual port, so a
+    /// stateful firewall would let a dial from there through.
     async fn dial_back(&self, node: NodeId, address: SocketAddr) -> Result<(), String> {
         let any = match address {
             SocketAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -111,15 +111,14 @@ impl Surroundings for MeshSurroundings {
         let stranger = Mesh::start(&self.key, underlay, Closed, nowhere, Router::new());
         let stranger = stranger.map_err(|e| e.to_string())?;
         let (tell, told) = oneshot::channel();
-        // This runs on a task of its own: the caller stops waiting once another address answered,
-        // or after a while, and the stranger with its socket must go away all the same. The goodbye
-        // takes a round trip that the joiner need not wait for.
+        // Spawned so that the temporary mesh is shut down even if the caller stops waiting. The
+        // shutdown also takes a round trip that the joiner need not wait for.
         tokio::spawn(async move {
             let dialled = stranger.dial_join(node, &[address.into()]).await;
             if let Ok(connection) = &dialled {
                 connection.close(CloseCode::Done.number().into(), b"reached");
             }
-            // An error means that the caller waits no longer.
+            // The caller may have stopped waiting.
             let _ = tell.send(dialled.map(drop).map_err(|error| error.to_string()));
             stranger.shutdown(CloseCode::Done, "done").await;
         });
@@ -146,7 +145,7 @@ impl Surroundings for MeshSurroundings {
 
     async fn presence(&self, member: NodeId) -> Presence {
         if !self.objections.standing().is_empty() {
-            // The member may be alive among the nodes that do not take this node in.
+            // The member may be alive among the nodes that reject this node.
             return Presence::Lately("other nodes do not take in the one that was asked".into());
         }
         let standing = self.members.standing(&member);
@@ -167,13 +166,13 @@ impl Surroundings for MeshSurroundings {
             }
             State::Down | State::Left => {}
         }
-        // An old connection may lead nowhere: only an answer counts.
+        // An existing connection may be stale, so require a response.
         let mesh = &self.mesh;
         match timeout(CALL_TIMEOUT, mesh.connect(member)).await {
             Ok(Ok(())) if mesh.answers(member, CALL_TIMEOUT).await => {
                 Presence::There("it answers".into())
             }
-            // The host has the member's key, and is in another Data Center or in none.
+            // The host has the member's key, but is standalone or in another cluster.
             Ok(Err(DialError::Refused(refusal))) if is_elsewhere(refusal.code) => Presence::Gone,
             Ok(Err(DialError::Refused(refusal) | DialError::RefusedHere(refusal))) => {
                 Presence::There(format!("it answers: {refusal}"))

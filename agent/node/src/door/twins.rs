@@ -1,12 +1,11 @@
-//! Two live hosts with one key: a disk was copied, and both copies were started.
+//! Detects duplicate identities: two running hosts with the same key, typically from a cloned disk.
 //!
-//! Each start of an agent says in its hello which start it is. A member that hears of another start
-//! than the one it knows asks the known start whether it is still alive: if a host was started
-//! anew, its former start is silent; if a disk was copied, the known start answers. Of two starts
-//! that are alive, every member refuses the later one, and the earlier goes on as before.
+//! Each hello carries the agent's boot id. A member that sees a different boot id than it knows
+//! probes the known boot: after a restart that boot is silent, while after a clone it responds. If
+//! both are alive, every member rejects the later one and the earlier continues.
 //!
-//! The later one believes that only by the word of the earlier, which comes with the refusal: else any
-//! member could put out every node that dials it.
+//! The later boot believes the refusal only if it includes a statement signed by the earlier one.
+//! Otherwise any member could evict every node that dials it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -23,29 +22,29 @@ use tracing::{info, warn};
 
 use crate::membership::{Chronicle, Members};
 
-/// How long the known start may take to show that it is alive.
+/// Timeout for probing the known boot.
 const PROOF_OF_LIFE: Duration = Duration::from_secs(1);
 
-/// At how many of a node's addresses another start of it is looked for.
+/// Maximum number of addresses probed for another boot of a node.
 const LOOKED_AT_MAX: usize = 4;
 
-/// How long a closed connection may take to be out of the way.
+/// Timeout for a closed connection to leave the pool.
 const PARTING_MAX: Duration = Duration::from_millis(500);
 const PARTING_STEP: Duration = Duration::from_millis(10);
 
-/// The start of a node's agent that this node knew before, and that is alive.
+/// Another boot of a node's agent that is still alive.
 struct Known {
     hello: Hello,
     start: Start,
-    /// Where it answers.
+    /// The address at which it responds.
     at: SocketAddr,
-    /// The same, in words that fit into a sentence.
+    /// The same location as a phrase for messages.
     place: String,
     /// Whether it is connected.
     connected: bool,
 }
 
-/// Looks for other hosts with a member's key.
+/// Detects other hosts with a member's key.
 pub(super) struct Twins {
     pub(super) members: Members,
     pub(super) mesh: Mesh,
@@ -53,10 +52,10 @@ pub(super) struct Twins {
 }
 
 impl Twins {
-    /// Whether a member that says hello from `remote` is the only one with its key.
+    /// Checks that the member connecting from `remote` is the only host with its key.
     ///
     /// # Errors
-    /// The refusal to send, where another start of the member is alive and began before this one.
+    /// The refusal to send if an earlier boot of the member is still alive.
     pub(super) async fn check(
         &self,
         peer: NodeId,
@@ -82,7 +81,7 @@ impl Twins {
             let refusal = Refusal::new(RefusalCode::DuplicateIdentity, message);
             return Err(Refusal { evidence, ..refusal });
         }
-        // The hello may be the last word of a start that is gone: that start must show that it is
+        // The hello may be a delayed one from a boot that has ended, so confirm that its sender is
         // alive.
         let fresh = self.mesh.look(peer, remote, None, PROOF_OF_LIFE).await;
         if known.connected && fresh.and_then(|fresh| fresh.start()) == Some(start) {
@@ -100,8 +99,8 @@ impl Twins {
         Ok(())
     }
 
-    /// Where an agent is alive that has a member's key and is that member, in words that fit into a
-    /// sentence. The agent is connected, or shows itself at one of the member's addresses.
+    /// Describes where an agent is running as this member, as a phrase for messages. Checks the
+    /// existing connection, then the member's addresses.
     pub(super) async fn lives(&self, peer: NodeId) -> Option<String> {
         if let Some(status) = self.mesh.peer(peer)
             && self.mesh.answers(peer, PROOF_OF_LIFE).await
@@ -121,7 +120,7 @@ impl Twins {
         None
     }
 
-    /// Another start of the node than `start`, which says hello now; none where no other is alive.
+    /// Returns a live boot of the node other than `start`, if there is one.
     async fn known(
         &self,
         peer: NodeId,
@@ -142,7 +141,7 @@ impl Twins {
         Some(Known { hello, start: known, at: status.remote, place, connected: true })
     }
 
-    /// Looks for another start of a node that is not connected, where others say that the node is
+    /// Probes for another boot of a node that is not connected, if gossip says that the node is
     /// alive.
     async fn elsewhere(
         &self,
@@ -157,7 +156,7 @@ impl Twins {
         }
         let places = self.members.roster().member(&peer)?.places();
         let addresses = self.mesh.found(&places);
-        // The peer waits for an answer to its hello meanwhile, so this wait is short.
+        // Keep this short: the peer is waiting for the response to its hello.
         let addresses = timeout(PROOF_OF_LIFE, addresses).await;
         let addresses = addresses.unwrap_or_else(|_| self.mesh.known(&places));
         let own = self.mesh.known(&hello.addresses);
@@ -175,14 +174,14 @@ impl Twins {
                     let place = self.place(Path::Direct(at));
                     return Some(Known { hello, start: other, at, place, connected: false });
                 }
-                // It is the same start: one host has several addresses.
+                // The same boot, on a host with several addresses.
                 _ => {}
             }
         }
         None
     }
 
-    /// Where a node is, in words that fit into a sentence.
+    /// Formats a path as a phrase for messages.
     fn place(&self, path: Path) -> String {
         match path {
             Path::Direct(_) => format!("{path:#}"),
@@ -193,11 +192,10 @@ impl Twins {
     }
 }
 
-/// The addresses at which another start of a node may be than the one that says hello from
-/// `remote`: the known addresses without `remote`. Where the node is known to be alive in the very
-/// boot that says hello, its own addresses need not be searched either. The remaining ones must be:
-/// if some member let a copy in, the news of that boot went to all, and only the addresses on
-/// record lead to the original.
+/// Returns the addresses to probe for another boot: the known ones except `remote`. If the
+/// connecting boot is the one known to be alive, its own addresses are skipped too. The rest must
+/// still be probed: once any member has accepted a clone, gossip spreads the clone's boot, and only
+/// the recorded addresses lead to the original.
 fn other_places(
     known: &[SocketAddr],
     is_this_boot: bool,
@@ -217,14 +215,14 @@ fn refusal(name: &str, first: &Hello, place: &str, later: &Hello) -> String {
     format!("an agent with the same node.key runs {machine}, {place}, and is {name} already")
 }
 
-/// Returns once the connection with this start has gone, or after a while if it does not go.
+/// Waits, with a timeout, until the connection to this boot has left the pool.
 async fn parted(mesh: &Mesh, peer: NodeId, start: Start) {
     let gone = async {
         while mesh.peer(peer).is_some_and(|p| p.hello.start() == Some(start)) {
             tokio::time::sleep(PARTING_STEP).await;
         }
     };
-    // If the connection does not go, the newcomer is refused once, and dials again.
+    // On timeout the new connection is rejected once and redials.
     let _ = tokio::time::timeout(PARTING_MAX, gone).await;
 }
 
@@ -236,19 +234,20 @@ mod tests {
         ([10, 0, 0, n], 4747).into()
     }
 
-    /// Found once: one member let the copy in, and all heard of its boot. The next member then knew
-    /// that boot as the live one, and did not look for the original.
+    /// After one member accepts a clone, all know the clone's boot as the live one. They must still
+    /// probe for the original.
     #[test]
     fn a_copy_that_is_known_to_be_alive_does_not_hide_the_original() {
         assert_eq!(other_places(&[at(3), at(4)], true, &[at(9)], at(9)), [at(3), at(4)]);
         assert_eq!(other_places(&[at(3)], false, &[at(9)], at(9)), [at(3)]);
     }
 
-    /// One of the node's networks may not reach here, and a look there would keep the node waiting.
+    /// One of the node's networks may be unreachable from here, and probing it would delay the
+    /// hello.
     #[test]
     fn a_node_that_is_where_it_says_is_not_looked_for_elsewhere() {
         assert_eq!(other_places(&[at(3), at(4)], true, &[at(3), at(4)], at(3)), []);
-        // After a restart of the node's agent other members still tell of the life before.
+        // After a restart, gossip still reports the previous boot.
         assert_eq!(other_places(&[at(3), at(4)], false, &[at(3), at(4)], at(3)), [at(4)]);
     }
 }

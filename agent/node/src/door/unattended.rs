@@ -1,9 +1,8 @@
-//! Joining at the start of the agent, with nobody at the keyboard: `--join`, `--join-file`,
-//! `PEERAGE_JOIN`.
+//! Unattended joining at agent startup: `--join`, `--join-file`, `PEERAGE_JOIN`.
 //!
-//! Whoever sets up the host may write the file late. So the agent waits while the file is missing,
-//! empty, half written or no Join Information, and waits for other Join Information in place of one
-//! that was refused. What keeps the node from joining is a notice until it has joined.
+//! Provisioning may write the file late, so the agent waits while it is missing, empty, incomplete
+//! or invalid, and waits for new Join Information after a refusal. The current obstacle is shown as
+//! a notice until the node has joined.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,32 +20,32 @@ use tracing::info;
 use crate::admission::join::JoinError;
 use crate::node::{Node, NodeError};
 
-/// The waits between attempts to join.
+/// Backoff between join attempts.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// The waits between looks at a file that is of no use yet; a look costs next to nothing.
+/// Backoff for polling a file that is not usable yet. Short, because polling is cheap.
 const LOOK: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
 
-/// The longest file that is read as Join Information.
+/// Maximum number of bytes read from the join file.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// What keeps a node from joining. An obstacle is told anew where another was told before.
+/// What prevents the node from joining. The notice is raised again when the obstacle changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Obstacle {
-    /// The file cannot be read: mostly there is none yet.
+    /// The file cannot be read, usually because it does not exist yet.
     Unread,
     /// The file is empty.
     Empty,
-    /// The file holds no Join Information, or a part of it.
+    /// The file's Join Information is invalid or incomplete.
     NoJoinInformation,
-    /// The seeds did not answer, or not now.
+    /// The join failed temporarily.
     NotYet,
-    /// The Join Information was refused for good.
+    /// The Join Information was rejected permanently.
     Refused,
 }
 
 impl Obstacle {
-    /// The state that is shown until the node has joined.
+    /// Returns the notice to show until the node has joined.
     fn state(self, message: String, source: &JoinSource) -> State {
         let hint = match (self, source) {
             (Self::NotYet, _) => {
@@ -67,9 +66,8 @@ impl Obstacle {
     }
 }
 
-/// Joins, and tries again for as long as that may help. A node that belongs to a Data Center
-/// already, or that was put out of one, is left as it is: Join Information may stay in the
-/// configuration.
+/// Joins a cluster, retrying as long as that may help. Does nothing if the node is already a member
+/// or was removed, so the Join Information can stay in the configuration.
 pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, replace: bool) {
     let name = name.as_ref().map(NodeName::as_str);
     let (mut retries, mut looks) = (0, 0);
@@ -110,17 +108,17 @@ pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, r
             (_, JoinSource::Token(_)) => return,
         }
     }
-    // Somebody else told the node to join meanwhile.
+    // The node has joined by other means in the meantime.
     node.notices().set(NoticeKind::Joins, None);
 }
 
-/// Waits for the next time, after so many waits `before`, and counts this one.
+/// Sleeps for the backoff of attempt `before`, and increments the counter.
 async fn pause(waits: Backoff, before: &mut u32) {
     tokio::time::sleep(waits.drawn(*before, rand::random())).await;
     *before = before.saturating_add(1);
 }
 
-/// The words that name the file from which the Join Information came; they stand before the fault.
+/// Returns the error prefix that names the join file, if any.
 fn of(source: &JoinSource) -> String {
     match source {
         JoinSource::File(path) => format!("the file {}: ", path.display()),
@@ -128,7 +126,7 @@ fn of(source: &JoinSource) -> String {
     }
 }
 
-/// The Join Information, or why there is none yet.
+/// Returns the Join Information, or the reason why it is not available yet.
 async fn token(source: &JoinSource) -> Result<String, (Obstacle, String)> {
     let path = match source {
         JoinSource::Token(token) => return Ok(token.clone()),
@@ -153,7 +151,7 @@ async fn read(path: &Path) -> Result<String, String> {
     text::decoded(bytes).map_err(|error| error.to_string())
 }
 
-/// Whether the same attempt may succeed later, without anybody's help on this host.
+/// Whether a retry may succeed without any change on this host.
 fn may_pass(error: &NodeError) -> bool {
     match error {
         NodeError::Join(JoinError::Refused { refusal, .. }) => refusal.may_pass(),

@@ -1,4 +1,4 @@
-//! What happens, in words: the things that `peerage events` tells.
+//! The events shown by `peerage events`, and their messages.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,35 +11,35 @@ use peerage_types::id::NodeId;
 use peerage_types::time::HowLong;
 use serde_json::{Value, json};
 
-/// How many fields of a change are named.
+/// Maximum number of fields listed for a change.
 const FIELDS_TOLD: usize = 16;
 
-/// A thing that happened in the Data Center, as this node saw it.
+/// A cluster event, as observed by this node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Happening {
-    /// A word for programs.
+    /// The machine-readable event kind.
     pub kind: &'static str,
     /// The name of the node that it is about.
     pub node: Option<String>,
-    /// What happened, and on what evidence.
+    /// A human-readable description, including the evidence.
     pub message: String,
-    /// Particulars, by kind.
+    /// Details that depend on the kind.
     pub data: Value,
 }
 
 impl Happening {
-    /// How many bytes it takes, about.
+    /// Returns the approximate size in bytes.
     pub fn bytes(&self) -> usize {
         const SHELL: usize = 512;
         SHELL + self.message.len()
     }
 
-    /// Something about this node itself, or about a member as only this node saw it.
+    /// Creates an event about this node, or about a member as observed only by this node.
     pub fn here(kind: &'static str, name: &str, message: String) -> Self {
         Self { kind, node: Some(name.to_owned()), message, data: Value::Null }
     }
 
-    /// A change of the roster.
+    /// Creates the event for a roster change.
     pub fn of_roster(event: &RosterEvent, roster: &Roster) -> Self {
         let named = |kind, name: &str, id: NodeId, message| Self {
             kind,
@@ -115,7 +115,7 @@ impl Happening {
         }
     }
 
-    /// A change of who is alive.
+    /// Creates the event for a liveness change.
     pub fn of_liveness(event: &LivenessEvent, roster: &Roster) -> Self {
         let name = roster.name_of(&event.node);
         let kind = match event.to {
@@ -139,7 +139,8 @@ impl Happening {
         }
     }
 
-    /// A change of who may do what; `None` where people need not hear of it.
+    /// Creates the event for an access-control change. Returns `None` if the change is not worth
+    /// reporting.
     pub fn of_access(change: &SignedChange, access: &Access, roster: &Roster) -> Option<Self> {
         let message = access.told(change, roster)?;
         let node = Some(roster.name_of(&change.dot.writer.node));
@@ -156,7 +157,7 @@ impl Happening {
         Self { kind: "secrets", node: Some(on), message, data }
     }
 
-    /// A trial that nobody confirmed: its fields hold again what they held before.
+    /// Creates the event for a trial that expired unconfirmed, so that its fields reverted.
     pub fn of_ended_trial(trial: &SignedChange, roster: &Roster) -> Self {
         let on = roster.name_of(&trial.dot.writer.node);
         let fields = trial.touched().map(|field| field.as_str()).take(FIELDS_TOLD);
@@ -169,7 +170,7 @@ impl Happening {
         Self { kind: "settings", node: Some(on), message, data }
     }
 
-    /// A change of the settings, which was written `on` the node of that name.
+    /// Creates the event for a settings change that was written on the node named `on`.
     pub fn of_change(change: &SignedChange, on: String) -> Self {
         let who = &change.actor.who;
         let touched = change.set.keys().chain(&change.unset).map(|field| field.as_str());
@@ -189,8 +190,7 @@ impl Happening {
         Self { kind: "settings", node: Some(on), message, data }
     }
 
-    /// Many changes that came at once: one happening for each user and each node on which the user
-    /// made some of them.
+    /// Summarizes a large batch of changes as one event per user and node.
     pub fn of_many_changes<'c>(
         changes: impl Iterator<Item = &'c SignedChange>,
         roster: &Roster,
@@ -208,7 +208,7 @@ impl Happening {
     }
 }
 
-/// Why a node has its present state of liveness, in words with names instead of ids.
+/// Describes the reason for a node's liveness state, using node names instead of ids.
 pub fn reason(why: &Why, roster: &Roster) -> String {
     why.in_words(|node| roster.name_of(node))
 }

@@ -1,5 +1,5 @@
-//! What happens on this node, told to its followers: changes of settings and all other events, each
-//! once and in one order.
+//! This node's event feed. Subscribers receive settings changes and other events once each, in the
+//! same order.
 
 mod happening;
 mod ring;

@@ -1,9 +1,9 @@
-//! What happens on this node, told in one order to all who follow, each thing once.
+//! An ordered, resumable event feed backed by a ring buffer.
 //!
-//! A ring keeps the latest things, so that a follower who lost its connection goes on where it
-//! stopped. A place is `boot-number`. Where a follower's next thing is no longer in the ring, since
-//! it was slow or its place is of another run of the agent, it is told of the gap and goes on with
-//! what the ring has.
+//! The ring keeps the latest items, so a subscriber that lost its connection can resume from a
+//! cursor of the form `boot-number`. If the next item is no longer in the ring, because the
+//! subscriber was slow or its cursor is from another boot, it gets a gap marker and continues with
+//! the oldest item.
 
 use std::collections::VecDeque;
 use std::ops::Deref;
@@ -12,63 +12,63 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use peerage_api::events::Gap;
 use tokio::sync::{mpsc, watch};
 
-/// How many things the ring keeps.
+/// Maximum number of items in the ring.
 const RING_MAX: usize = 4096;
 
-/// How many bytes of things the ring keeps; one that is larger alone is kept alone.
+/// Maximum bytes in the ring. A single larger item is still kept.
 const RING_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// How many bytes a thing counts for that is made when it is read.
+/// Size in bytes charged for a lazy item.
 pub const LAZY_BYTES_MAX: usize = RING_BYTES_MAX / RING_MAX;
 
-/// How many things wait in a follower's own queue. The bounds of the ring do not count them.
+/// Capacity of each subscriber's queue, which does not count towards the ring's limits.
 const FOLLOWER_QUEUE_MAX: usize = 1;
 
-/// A thing with its place in this node's order.
+/// An item with its cursor and timestamp.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Numbered<T> {
-    /// `boot-number`.
+    /// The cursor, `boot-number`.
     pub id: String,
-    /// When, in milliseconds since 1970.
+    /// The timestamp in Unix milliseconds.
     pub at_ms: u64,
-    /// The thing.
+    /// The item.
     pub thing: T,
 }
 
-/// What a follower gets next.
+/// A message to a subscriber.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Next<T> {
-    /// The thing behind its place.
+    /// The next item.
     Thing(Numbered<T>),
-    /// The ring does not hold the next thing any more: the follower goes on behind another place.
+    /// Items were lost from the ring; the subscriber continues after a later cursor.
     Gap(Gap),
 }
 
-/// What a follower gets from [`Feed::follow`].
+/// A subscription returned by [`Feed::follow`].
 #[derive(Debug)]
 pub struct Following<T> {
-    /// The place behind which it begins.
+    /// The cursor after which the subscription starts.
     pub from: String,
-    /// What comes.
+    /// The receiver of the items.
     pub next: mpsc::Receiver<Next<T>>,
 }
 
-/// A text that is no place in any feed.
+/// A string that is not a valid feed cursor.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is no place in a stream: it is told as the id of its events, such as 7-120")]
 pub struct NoPlace(pub String);
 
-/// A thing in the ring.
+/// An item in the ring, possibly built lazily.
 pub enum Held<T> {
-    /// It is there.
+    /// An item that is already built.
     Made(T),
-    /// It is made when somebody first reads it.
+    /// An item that is built on first read.
     Lazy(LazyLock<T, Box<dyn FnOnce() -> T + Send>>),
 }
 
 impl<T> Held<T> {
-    /// A thing that is made when somebody first reads it. `make` holds at most [`LAZY_BYTES_MAX`], and
-    /// so does the thing.
+    /// Creates an item that is built on first read. Neither `make` nor the item may exceed
+    /// [`LAZY_BYTES_MAX`].
     pub fn lazy(make: impl FnOnce() -> T + Send + 'static) -> Self {
         Self::Lazy(LazyLock::new(Box::new(make)))
     }
@@ -92,16 +92,16 @@ struct Ring<T> {
 }
 
 impl<T> Ring<T> {
-    /// The number of the oldest thing that is held, or of the next one.
+    /// Returns the number of the oldest item, or the next number if the ring is empty.
     fn oldest(&self) -> u64 {
         self.things.front().map_or(self.next, |(number, _, _)| *number)
     }
 }
 
-/// A ring of things with its followers. Cloning shares it.
+/// A cloneable handle to an event ring with subscribers.
 pub struct Feed<T> {
     boot: u64,
-    /// How many bytes a thing takes, about.
+    /// Estimates an item's size in bytes.
     weight: fn(&T) -> usize,
     ring: Arc<Mutex<Ring<T>>>,
     grown: watch::Sender<u64>,
@@ -115,24 +115,24 @@ impl<T> Clone for Feed<T> {
 }
 
 impl<T: Clone + Send + Sync + 'static> Feed<T> {
-    /// An empty feed of one run of the agent; `weight` tells how many bytes a thing takes, about.
+    /// Creates an empty feed for one boot of the agent. `weight` estimates an item's size in bytes.
     pub fn new(boot: u64, weight: fn(&T) -> usize) -> Self {
         let ring = Ring { next: 1, things: VecDeque::new(), bytes: 0 };
         Self { boot, weight, ring: Arc::new(Mutex::new(ring)), grown: watch::channel(0).0 }
     }
 
-    /// Tells of a thing.
+    /// Publishes an item.
     pub fn tell(&self, thing: T, at_ms: u64) {
         self.tell_all([thing], at_ms);
     }
 
-    /// Tells of things that happened at once. All of them are kept until the next are told, however
-    /// many they are, so that no follower misses a part of them only since they came together.
+    /// Publishes a batch of items. The whole batch is kept until the next publish, even beyond the
+    /// ring's limits, so that a large batch alone causes no gap.
     pub fn tell_all(&self, things: impl IntoIterator<Item = T>, at_ms: u64) {
         self.hold_all(things.into_iter().map(Held::Made), at_ms);
     }
 
-    /// As [`tell_all`](Self::tell_all), where things may be made only when they are read.
+    /// Like [`tell_all`](Self::tell_all), but the items may be lazy.
     pub fn hold_all(&self, things: impl IntoIterator<Item = Held<T>>, at_ms: u64) {
         let weight = |held: &Held<T>| match held {
             Held::Made(thing) => (self.weight)(thing),
@@ -156,17 +156,17 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         self.grown.send_replace(latest);
     }
 
-    /// How many things were told in this run of the agent.
+    /// Returns the number of items published since the agent started.
     pub fn count(&self) -> u64 {
         self.ring.lock().unwrap_or_else(PoisonError::into_inner).next - 1
     }
 
-    /// Tells when something is told, by the count of all that was.
+    /// Returns a watch channel of the number of published items.
     pub fn grown(&self) -> watch::Receiver<u64> {
         self.grown.subscribe()
     }
 
-    /// All held things, the latest first. Whoever chooses among them keeps nobody else from the feed.
+    /// Returns a snapshot of the ring, newest first. Iterating does not hold the lock.
     pub fn newest(&self) -> impl Iterator<Item = Numbered<Arc<Held<T>>>> + use<T> {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let things: Vec<_> = ring.things.iter().rev().cloned().collect();
@@ -177,18 +177,18 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         things.into_iter().map(numbered)
     }
 
-    /// The place of the latest thing.
+    /// Returns the cursor of the latest item.
     pub fn latest(&self) -> String {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         self.place(ring.next - 1)
     }
 
-    /// Follows the feed: tells the held things after `from` (all held things, if `from` is none),
-    /// and with `go_on` also the things that come later. A follower that falls behind the ring is
-    /// told how many things it missed, and goes on.
+    /// Subscribes to the items after the cursor `from`, or to all items in the ring if it is
+    /// `None`. With `go_on`, future items are delivered too. A subscriber that falls behind gets a
+    /// gap with the number of missed items and continues.
     ///
     /// # Errors
-    /// [`NoPlace`], where `from` is not the text of a place.
+    /// [`NoPlace`] if `from` is not a valid cursor.
     pub fn follow(&self, from: Option<&str>, go_on: bool) -> Result<Following<T>, NoPlace> {
         let (mut at, mut gap) = match from {
             None => (self.oldest() - 1, None),
@@ -218,7 +218,7 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         Ok(Following { from, next })
     }
 
-    /// How many follow it.
+    /// Returns the number of subscribers.
     #[cfg(any(test, feature = "test-util"))]
     pub fn followers(&self) -> usize {
         self.grown.receiver_count()
@@ -228,8 +228,8 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         format!("{}-{number}", self.boot)
     }
 
-    /// The number behind which a follower with this place goes on. Where the ring does not hold the
-    /// thing right after the place, also the gap that the follower is told of first.
+    /// Parses a cursor and returns the number after which to resume, plus a gap if the next item is
+    /// no longer in the ring.
     fn behind(&self, id: &str) -> Result<(u64, Option<Gap>), NoPlace> {
         let no_place = || NoPlace(id.chars().take(64).collect());
         let (boot, number) = id.split_once('-').ok_or_else(no_place)?;
@@ -251,8 +251,8 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         self.ring.lock().unwrap_or_else(PoisonError::into_inner).oldest()
     }
 
-    /// Shows `look` all things after the [count](Self::count) `at`, and moves `at` behind them. Answers
-    /// `false` where the ring did not hold all of them any more. The feed is locked meanwhile.
+    /// Calls `look` for each item after the [count](Self::count) `at`, and advances `at`. Returns
+    /// `false` if some items were already evicted. Holds the feed's lock meanwhile.
     pub fn catch_up(&self, at: &mut u64, mut look: impl FnMut(&T)) -> bool {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let before = std::mem::replace(at, ring.next - 1);
@@ -261,7 +261,8 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         ring.oldest() <= before + 1
     }
 
-    /// Returns what comes next after the [count](Self::count) `at`, and moves `at` on; `None` where nothing came yet.
+    /// Returns the item or gap after the [count](Self::count) `at`, and advances `at`. Returns
+    /// `None` if there is nothing new.
     fn after(&self, at: &mut u64) -> Option<Next<T>> {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         if *at + 1 >= ring.next {
@@ -357,7 +358,7 @@ mod tests {
         let following = feed.follow(None, true).unwrap();
         let many = (RING_MAX + FOLLOWER_QUEUE_MAX + 1000) as u64;
         (1..=FOLLOWER_QUEUE_MAX as u64).for_each(|n| feed.tell(n, 0));
-        // The follower's queue fills, and then the follower takes nothing while the ring moves on.
+        // The subscriber's queue fills up, and it reads nothing while the ring wraps around.
         while following.next.len() < FOLLOWER_QUEUE_MAX {
             tokio::task::yield_now().await;
         }

@@ -1,5 +1,4 @@
-//! Publishes the addresses at which this node is reached: in its hello, in its vitals, and in its
-//! own record in the roster.
+//! Publishes this node's addresses in its hello, its node metadata and its roster record.
 
 use std::time::Duration;
 
@@ -14,13 +13,12 @@ use super::members::Members;
 use super::vitals::VitalsHandle;
 use crate::replica::ReplicaHandle;
 
-/// How often this node checks its own record in the roster: an earlier write may have failed, or a
-/// copy of this node's disk may have written its own addresses there before it was refused.
+/// Interval for re-checking this node's roster record. An earlier write may have failed, or a clone
+/// may have written its own addresses before it was rejected.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
 
-/// Publishes this node's addresses at the start, since they may have changed while the agent was
-/// down, and after every change. Nothing is written to the roster where the record holds these
-/// addresses already.
+/// Publishes this node's addresses at startup, since they may have changed while it was down, and
+/// after every change.
 pub(super) async fn follow_addresses(
     mut addresses: watch::Receiver<Vec<Address>>,
     members: Members,
@@ -45,9 +43,8 @@ pub(super) async fn follow_addresses(
     }
 }
 
-/// Whether the host has no network (yet), as in the first seconds after it was switched on: it has
-/// only loopback addresses, and the roster holds others for it. The others are kept then, since
-/// only the host itself would reach this node at a loopback address.
+/// Whether the host has only loopback addresses while its roster record has others, as just after
+/// boot. The recorded addresses are then kept, since no other host can use a loopback address.
 fn is_cut_off(members: &Members, addresses: &[Address]) -> bool {
     let alone = |addresses: &[Address]| addresses.iter().all(Address::is_loopback);
     let roster = members.roster();

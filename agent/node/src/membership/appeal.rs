@@ -1,9 +1,10 @@
-//! What this node does when it hears that it was removed.
+//! Handles this node's own removal, and refutes it if that is allowed.
 //!
-//! [`peerage_cluster::roster::Removal`] tells when a removal counts. A member that was taken over could
-//! tell each node only of that node's own removal, and then each would take it for one of the few
-//! that a member can write alone. So a node that one member removed first exchanges what it knows
-//! with the others. If its removal then waits for another word, the node objects, and goes on.
+//! [`peerage_cluster::roster::Removal`] defines when a removal takes effect. A compromised member
+//! could show each node only that node's own removal, which would then look like one of the few
+//! that a single member may make. A node removed by a single member therefore syncs with the others
+//! first. If its removal then needs a second member's confirmation, the node objects and keeps
+//! running.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,14 +25,14 @@ use super::sessions::Sessions;
 use crate::admission::past::PROOF_CHANGES_MAX;
 use crate::replica::ReplicaHandle;
 
-/// How many members are heard, and how many of them at once.
+/// Maximum number of members to sync with, in total and concurrently.
 const HEARD_MAX: usize = 32;
 const HEARD_AT_ONCE: usize = 8;
 
-/// How long all of them may take together.
+/// Timeout for all of these syncs together.
 const HEARD_WITHIN: Duration = Duration::from_secs(3);
 
-/// A node's word against its own removal.
+/// Refutes this node's removal.
 pub(super) struct Appeal {
     pub(super) members: Members,
     pub(super) replica: ReplicaHandle,
@@ -41,8 +42,8 @@ pub(super) struct Appeal {
 }
 
 impl Appeal {
-    /// Finds out whether this node, which is not a member as far as it knows, goes on. If its removal
-    /// waits for a second member's word, the node objects.
+    /// Returns whether this node, which appears to be removed, remains a member. Objects if the
+    /// removal needs a second member's confirmation.
     pub(super) async fn goes_on(&self) -> bool {
         if self.own_record(Member::may_object) == Some(false)
             && let Some(by) = self.own_record(Member::removed_alone_by).flatten()
@@ -74,8 +75,7 @@ impl Appeal {
         self.members.roster().member(&self.members.me).map(read)
     }
 
-    /// Exchanges what is known with the members that are reached, except with the one that removed
-    /// this node.
+    /// Syncs with the reachable members, except the one that removed this node.
     async fn hear_others(&self, remover: NodeId) {
         let mut others: Vec<_> = self.members.reached().into_iter().collect();
         others.retain(|other| *other != remover);
@@ -83,7 +83,7 @@ impl Appeal {
         others.truncate(HEARD_MAX);
         let heard = stream::iter(others).map(|other| self.hear(other));
         let heard = heard.buffer_unordered(HEARD_AT_ONCE).collect::<Vec<()>>();
-        // Whoever does not answer in time has no say.
+        // Members that do not respond in time are ignored.
         let _ = timeout(HEARD_WITHIN, heard).await;
     }
 
@@ -95,7 +95,7 @@ impl Appeal {
         }
     }
 
-    /// Merges what a member shows that refuses this node because of its removal.
+    /// Merges the evidence of this node's removal from a member's refusal.
     async fn take_in(&self, refusal: &Refusal) {
         let shown = refusal.evidence.iter().take(PROOF_CHANGES_MAX);
         let shown = shown.filter_map(|b| SignedChange::verify(Arc::from(b.as_slice())).ok());

@@ -1,5 +1,4 @@
-//! Acts on changes of the roster: it tells of each change, and closes the connections
-//! with nodes that are no longer members.
+//! Reacts to roster changes: publishes events and disconnects ex-members.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,14 +18,13 @@ use super::members::Members;
 use super::tasks::Tasks;
 use crate::feed::Happening;
 
-/// How long the connection with a peer that was put out stays open, so that the peer still hears of
-/// it.
+/// How long the connection to a removed peer stays open, so that it learns of its removal.
 const PARTING_LINGER: Duration = Duration::from_secs(1);
 
-/// The task that acts on every change of the roster.
+/// The task that reacts to roster changes.
 pub(super) struct Belonging {
     pub(super) members: Members,
-    /// Where the failure detector and the vitals find the other members.
+    /// Publishes the set of other members to the failure detector and the metadata task.
     pub(super) others: watch::Sender<BTreeSet<NodeId>>,
     pub(super) greeting: Greeting,
     pub(super) mesh: Mesh,
@@ -38,7 +36,7 @@ pub(super) struct Belonging {
 }
 
 impl Belonging {
-    /// Follows the roster until this node is no longer a member.
+    /// Watches the roster until this node is no longer a member.
     pub(super) async fn follow(self) {
         let me = self.members.me;
         let mut views = self.members.views();
@@ -76,7 +74,7 @@ impl Belonging {
         }
     }
 
-    /// Connects with the kept members, which refused this node while it did not belong.
+    /// Reconnects to the active view, whose members rejected this node while it was not a member.
     fn connect_again(&self) {
         for peer in self.members.kept().members {
             let mesh = self.mesh.clone();
@@ -88,8 +86,7 @@ impl Belonging {
         }
     }
 
-    /// Closes the connections with peers that are no longer members, once they had time to hear of
-    /// it.
+    /// Closes the connections to ex-members after a grace period.
     fn part_with_gone(&self, roster: &Roster) {
         let gone = roster.all().filter(|m| !m.is_current() && self.mesh.is_connected(m.id));
         for peer in gone.map(|member| member.id) {

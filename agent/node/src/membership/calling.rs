@@ -1,13 +1,11 @@
-//! Calls to nodes that were put out and may not know it: if the two sides of a partition each put
-//! out the other, nobody else would tell them.
+//! Dials removed nodes that may not know of their removal.
 //!
-//! A node that hears that it was put out puts itself aside, and nobody calls it again. A node that
-//! was put out during a partition goes on, and may have put out this side in turn: then neither
-//! side dials the other any more, since nobody dials a node that is not a member. So one node of
-//! each side calls, ever more rarely for as long as nobody answers: the node on which the removal
-//! was asked for or, where that node is gone, the one with the lowest id. If the call finds the
-//! other side, the caller names that node in its vitals, and every member of the caller's side
-//! calls it once for itself.
+//! A node that learns of its removal archives its data and is not dialled again. A node removed
+//! during a partition keeps running, and may have removed this side in turn. Since non-members are
+//! not dialled, neither side would ever find out. One node of each side therefore dials, with
+//! backoff: the node that requested the removal or, if that one is gone, the one with the lowest
+//! id. If it finds the other side, it lists that node in its metadata, and every member of its side
+//! then dials the node once.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,26 +20,26 @@ use super::members::Members;
 use super::objections::{Objections, is_aside};
 use super::vitals::VitalsHandle;
 
-/// How often a node looks whether there is someone to call.
+/// Interval for checking whether there are nodes to dial.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// The first and the longest wait between two rounds of calls.
+/// Initial and maximum delay between dial rounds.
 const CALL_WAIT: Duration = Duration::from_secs(10);
 const CALL_WAIT_MAX: Duration = Duration::from_secs(600);
 const BETWEEN_CALLS: Backoff = Backoff::new(CALL_WAIT, CALL_WAIT_MAX);
 
-/// How many nodes are called in one round.
+/// Maximum number of nodes dialled per round.
 const CALLED_MAX: usize = 8;
 
-/// Which nodes to call next, and when.
+/// The schedule of dial rounds.
 #[derive(Debug)]
 struct Rounds {
     due: Instant,
-    /// How many rounds there were since the waits began anew.
+    /// The number of rounds since the backoff was reset.
     rounds: u32,
-    /// The nodes that were to be called at the last look.
+    /// The targets at the last check.
     known: BTreeSet<NodeId>,
-    /// The node that was called last: the next round begins with the id after it.
+    /// The node dialled last. The next round starts after its id.
     last: Option<NodeId>,
 }
 
@@ -50,8 +48,8 @@ impl Rounds {
         Self { due: now, rounds: 0, known: BTreeSet::new(), last: None }
     }
 
-    /// The nodes of `wanted` to call now, at most `CALLED_MAX` of them. Where one of `wanted` is
-    /// new, the waits begin anew.
+    /// Returns up to `CALLED_MAX` nodes of `wanted` to dial now. A new node in `wanted` resets the
+    /// backoff.
     fn next(&mut self, wanted: BTreeSet<NodeId>, now: Instant) -> Vec<NodeId> {
         if !wanted.is_subset(&self.known) {
             (self.due, self.rounds) = (now, 0);
@@ -70,7 +68,7 @@ impl Rounds {
     }
 }
 
-/// Calls the nodes that were put out, and calls them back.
+/// Dials removed nodes, periodically and when they dial this node.
 #[derive(Clone)]
 pub struct Calling {
     members: Members,
@@ -80,7 +78,7 @@ pub struct Calling {
 }
 
 impl Calling {
-    /// The calls of this node. The vitals of the other members tell it which nodes their calls have
+    /// Creates the notifier. The other members' metadata lists the removed nodes that they have
     /// found.
     pub(super) fn new(
         members: Members,
@@ -91,17 +89,17 @@ impl Calling {
         Self { members, objections, vitals, mesh }
     }
 
-    /// Calls the nodes that were put out, where this node is the caller of its side.
+    /// Periodically dials the removed nodes for which this node is responsible.
     pub(super) async fn call_those_put_out(self) {
         let mut rounds = Rounds::new(Instant::now());
-        // Nodes that know how they stand: they put themselves aside, or took another identity.
+        // Nodes that know of their removal: they have left the cluster or have a new identity.
         let mut settled: BTreeSet<NodeId> = BTreeSet::new();
         loop {
             sleep(LOOK_EVERY).await;
             let wanted = self.wanted(&settled);
             for node in rounds.next(wanted, Instant::now()) {
-                // The gate notes the objection that a refusal carries. A node that accepts the dial
-                // is refused by this one, and hears why when it dials back.
+                // The gate records any rejection. A node that accepts the dial is rejected by this
+                // one, and learns why when it dials back.
                 match self.mesh.connect(node).await {
                     Err(DialError::WrongKey { is_self: false, .. }) => drop(settled.insert(node)),
                     Err(DialError::Refused(refusal)) if is_aside(refusal.code) => {
@@ -113,19 +111,18 @@ impl Calling {
         }
     }
 
-    /// Dials a node that was put out and that dials as if it were a member. It may have put out
-    /// this node in turn, and this node does not learn that by refusing the dial. Only the caller
-    /// of a side dials back.
+    /// Dials back a removed node that connects as if it were a member. It may have removed this
+    /// node in turn, which rejecting its dial would not reveal. Only the responsible node of a side
+    /// dials back.
     pub(crate) fn call_back(&self, peer: NodeId) {
         if !self.objections.is_known(&peer) && self.is_mine(&self.members.roster(), peer) {
-            // The gate notes what the node answers. After a failed dial the mesh lets the node
-            // rest, as any other.
+            // The gate records the response, and the mesh applies its usual backoff.
             self.mesh.seek(peer);
         }
     }
 
-    /// The nodes that this node is to call: those for which it is the caller of its side, and those
-    /// that another member has found.
+    /// Returns the removed nodes to dial: those for which this node is responsible, and those that
+    /// another member has found.
     fn wanted(&self, settled: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let roster = self.members.roster();
         let removed = roster.all().filter(|member| matches!(member.standing, Standing::Removed(_)));
@@ -142,7 +139,7 @@ impl Calling {
         open
     }
 
-    /// Whether this node is the one of its side that calls `node`, which was put out.
+    /// Whether this node is responsible for dialling the removed `node`.
     fn is_mine(&self, roster: &Roster, node: NodeId) -> bool {
         let Some(Standing::Removed(ending)) = roster.member(&node).map(|member| &member.standing)
         else {

@@ -1,10 +1,10 @@
-//! Tells of what happens to the members, as events that others follow.
+//! Publishes membership events to the event feed.
 
 use peerage_host::clock::Clock;
 
 use crate::feed::{Feed, Happening};
 
-/// Where a membership tells what happens.
+/// The sink for membership events.
 #[derive(Clone)]
 pub struct Chronicle {
     happenings: Feed<Happening>,
@@ -12,17 +12,17 @@ pub struct Chronicle {
 }
 
 impl Chronicle {
-    /// A chronicle that dates what happens by a clock.
+    /// Creates a sink that timestamps events with `clock`.
     pub(super) fn new(happenings: Feed<Happening>, clock: Clock) -> Self {
         Self { happenings, clock }
     }
 
-    /// Tells of what happened now.
+    /// Publishes an event with the current time.
     pub(super) fn tell(&self, happening: Happening) {
         self.happenings.tell(happening, self.clock.now().wall_ms);
     }
 
-    /// Tells of something about a member, as this node saw it.
+    /// Publishes an event about a member, as observed by this node.
     pub fn tell_of(&self, member: &str, kind: &'static str, message: String) {
         self.tell(Happening::here(kind, member, message));
     }

@@ -1,5 +1,4 @@
-//! Passes on what was committed: to the other members, and to those who follow changes on this
-//! node.
+//! Distributes committed changes to the other members and to local subscribers.
 
 use std::sync::Arc;
 
@@ -15,14 +14,14 @@ use crate::feed::{Feed, Happening, Held, LAZY_BYTES_MAX};
 use crate::replica::sync::Pusher;
 use crate::replica::{Outlet, Views};
 
-/// How many bytes of settings are pushed at once. More bytes would fill the queue of a peer that is
-/// slower than the disk.
+/// Maximum bytes of settings pushed per commit. More would fill the queue of a peer that is slower
+/// than the disk.
 const PUSH_BYTES_MAX: usize = 1024 * 1024;
 
-/// Up to how many changes that are told at once are events of their own; more are summed up.
+/// Maximum number of changes per commit that get individual events. Larger commits are summarized.
 const HAPPENINGS_MAX: usize = 256;
 
-/// The outlet of a member's replica.
+/// Receives the committed changes of a member's replica.
 pub(super) struct Commits {
     pub(super) pusher: Pusher<MeshOutbox>,
     pub(super) changes: Feed<SignedChange>,
@@ -39,8 +38,8 @@ impl Outlet for Commits {
         if settings().map(|change| change.size_bytes()).sum::<usize>() <= PUSH_BYTES_MAX {
             return self.pusher.push(changes, receipt, floor);
         }
-        // Sessions bring the settings, each at the pace of its peer. Changes of members and other
-        // reserved paths are pushed at once.
+        // Leave the settings to sync sessions, which run at each peer's pace. Roster changes and
+        // other reserved paths are still pushed immediately.
         let records = changes.iter().filter(|change| change.path.is_reserved());
         self.pusher.push(&records.cloned().collect::<Vec<_>>(), receipt, floor);
         self.large.notify_one();
@@ -82,8 +81,8 @@ impl Outlet for Commits {
     }
 }
 
-/// The events of the settings among these changes, which one node wrote. On most nodes nobody reads them, so a
-/// small change is put into words only for a reader.
+/// Returns the settings events for changes written by one node. Most nodes have no readers, so
+/// events for small changes are formatted lazily.
 fn happenings(changes: &[SignedChange], roster: &Roster) -> impl Iterator<Item = Held<Happening>> {
     let on: Arc<str> = roster.name_of(&changes[0].dot.writer.node).into();
     changes.iter().filter(|change| !change.path.is_reserved()).cloned().map(move |change| {

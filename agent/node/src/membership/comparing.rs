@@ -1,7 +1,7 @@
-//! Tells the others this node's digest, and runs a session with a member that holds something else.
+//! Anti-entropy: gossips this node's digest and syncs with members whose digest differs.
 //!
-//! The digest is told for a few seconds after it has changed. While nothing changes, a short form of it
-//! rides on the beats of the failure detector, and no message is sent.
+//! The digest is sent for a few seconds after each change. Otherwise a short form is piggybacked on
+//! the failure detector's heartbeats, and no extra messages are sent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,31 +24,29 @@ use super::tasks::Tasks;
 use super::vitals::VitalsHandle;
 use crate::replica::ReplicaHandle;
 
-/// How many sessions this node runs at once because of what it compared.
+/// Maximum number of concurrent sessions started by digest mismatches.
 const SESSIONS_BEGUN_MAX: usize = 4;
 
-/// About how often this node tells its digest to one other member; the time is drawn anew each
-/// time. Whatever a push did not reach is repaired in a few times this, however many nodes there
-/// are (Demers et al., "Epidemic Algorithms for Replicated Database Maintenance", 1987, section
-/// 1.3).
+/// Average interval, with jitter, between sending the digest to a random member. Missed pushes are
+/// repaired within a few intervals at any cluster size (Demers et al., "Epidemic Algorithms for
+/// Replicated Database Maintenance", 1987, section 1.3).
 const COMPARE_EVERY: Duration = Duration::from_secs(2);
 
-/// How often this node tells a digest that has changed.
+/// Number of times that a changed digest is sent.
 const TELLINGS: u32 = 3;
 
-/// How often at most a digest that is the same is answered. An answer looks like a telling, so this is
-/// longer than any round trip.
+/// Minimum interval between replies to a matching digest. A reply looks like any other digest, so
+/// this must exceed any round trip.
 const ANSWER_EVERY: Duration = Duration::from_secs(30);
 
-/// How often this node runs a session with one member, whatever the member holds: once in
-/// so many times, which is about every ten minutes. A member that signs different changes under one
-/// number can choose them so that the digests are the same; a session finds them out.
+/// One in this many rounds, about every ten minutes, starts a session regardless of digests. An
+/// equivocating member can craft changes with matching digests, which only a session detects.
 const LOOK_CLOSER_IN: u32 = 256;
 
-/// How often at most the others are told of a new digest.
+/// Minimum interval between digest updates in the node metadata.
 const TELL_EVERY: Duration = Duration::from_millis(200);
 
-/// Tells the others of this node's digest and name.
+/// Publishes this node's digest and name in its metadata, and the short digest in its heartbeats.
 pub(super) async fn tell_vitals(
     me: NodeId,
     replica: ReplicaHandle,
@@ -78,8 +76,7 @@ pub(super) async fn tell_vitals(
     }
 }
 
-/// Tells this node's digest to one member after the other, and runs a session with each member that
-/// tells another digest.
+/// Gossips this node's digest, and syncs with members that send a different one.
 pub(super) async fn compare_digests(
     from: Lent<Message>,
     mut beats: watch::Receiver<Option<NodeId>>,
@@ -92,7 +89,7 @@ pub(super) async fn compare_digests(
     let room = Arc::new(Semaphore::new(SESSIONS_BEGUN_MAX));
     let (started, mut differences) = (Instant::now(), Differences::default());
     let mut tell_at = started + drawn(COMPARE_EVERY);
-    // The digest that is being told, and how often it still will be.
+    // The digest being gossiped, and its remaining sends.
     let (mut told, mut tellings) = (String::new(), 0);
     let mut answered: Option<Instant> = None;
     let tell = |peer: NodeId| mesh.send_message(peer, StreamKind::Digest, sessions.digest().into());
@@ -104,7 +101,8 @@ pub(super) async fn compare_digests(
                 let ours = sessions.digest();
                 if sessions.agrees(peer, &theirs).await {
                     differences.agreed(started.elapsed(), Some(peer));
-                    // The peer may want to know that, and this node would not tell it by itself.
+                    // The peer may be waiting for a match, and this node would not send its digest
+                    // otherwise.
                     if tellings == 0 && answered.is_none_or(|at| at.elapsed() >= ANSWER_EVERY) {
                         answered = Some(Instant::now());
                         tell(peer);
@@ -149,8 +147,7 @@ pub(super) async fn compare_digests(
     }
 }
 
-/// Runs a session with a member, where there is room for one. A member that hangs takes one place, and
-/// does not hold up the sessions with the others.
+/// Spawns a session with a member if a slot is free. A hanging member occupies only its own slot.
 fn begin(peer: NodeId, sessions: &Sessions, room: &Arc<Semaphore>, tasks: &Tasks) {
     if let Ok(place) = room.clone().try_acquire_owned() {
         let sessions = sessions.clone();
@@ -161,7 +158,7 @@ fn begin(peer: NodeId, sessions: &Sessions, room: &Arc<Semaphore>, tasks: &Tasks
     }
 }
 
-/// A random time of about this length, so that nodes that started together do not speak together.
+/// Adds ±50% jitter, so that nodes that started together do not send in lockstep.
 fn drawn(about: Duration) -> Duration {
     about.mul_f64(rand::random_range(0.5..1.5))
 }

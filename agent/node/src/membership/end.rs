@@ -1,21 +1,21 @@
-//! Why a membership ends by itself.
+//! Reasons for an involuntary end of a membership.
 
 use std::sync::Arc;
 
 use peerage_cluster::roster::Standing;
 
-/// What a membership tells its node, which alone can end it.
+/// A membership's request to its node to end it.
 #[derive(Debug, Clone)]
 pub enum End {
-    /// The node was removed, or is held to have left.
+    /// The roster says that the node was removed or has left.
     Standing(Standing),
     /// Another host with this node's key is alive, and was started before this one.
     Twin {
-        /// The member that said so.
+        /// The member that reported the duplicate identity.
         by: String,
-        /// What it said.
+        /// Its message.
         cause: String,
     },
-    /// The disk fails for good.
+    /// The disk has failed permanently.
     Disk(Arc<str>),
 }

@@ -1,9 +1,10 @@
-//! Agrees with the other members on what can be forgotten for good ([`peerage_crdt::floor`]).
+//! Tombstone garbage collection: agrees on a GC watermark with all members
+//! ([`peerage_crdt::floor`]).
 //!
-//! From time to time one member asks all others whether they hold what it holds. Which member that is
-//! follows from the time and from what was agreed on last, so that none is needed for it. Where a
-//! member is away, nothing is agreed on, and all goes on as before; only what is gone takes room
-//! until that member is back or taken out.
+//! Periodically, one member asks all others to confirm that they have stored the same changes. The
+//! proposer is derived from the time and the last round, so no fixed coordinator is needed. While
+//! any member is offline no round succeeds, and tombstones accumulate until it returns or is
+//! removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,48 +34,48 @@ use super::tasks::Tasks;
 use crate::notices::Notices;
 use crate::replica::ReplicaHandle;
 
-/// How often the members agree on something where there are few of them. With a hundred it is half as
-/// often, since each agreement takes a message to every member.
+/// Interval between GC rounds in a small cluster. It doubles at 100 members, since each round
+/// messages every member.
 const AGREE_EVERY: Duration = Duration::from_secs(600);
 
-/// How soon the members are asked again, at first and at last, where somebody wants all that is gone
-/// forgotten.
+/// Retry backoff after a full GC has been requested.
 const AGAIN: Backoff = Backoff::new(Duration::from_secs(5), AGREE_EVERY);
 
-/// How old a change is at least on which the members agree: by then it has reached all of them.
+/// Minimum age of a change in a proposal, so that it has reached all members.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(3);
 
-/// How long a member may take to answer.
+/// Timeout for a member's response.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
-/// How many members are asked at once.
+/// Maximum number of concurrent requests.
 const ASKED_AT_ONCE: usize = 32;
 
-/// How often a proposal is made again because a member still writes as a writer that it would close.
+/// Maximum number of proposals per round. A proposal is repeated if it would close a writer that a
+/// member still uses.
 const TRIES: usize = 4;
 
-/// For how long a member is away before a person is told that nothing can be forgotten.
+/// How long a member may be offline before a notice warns that GC is blocked.
 const AWAY_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// How an attempt to agree ended.
+/// The result of a GC round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
-    /// There is nothing to forget.
+    /// There is nothing to collect.
     Nothing,
-    /// All members agreed. There may be more to forget.
+    /// All members agreed. There may be more to collect.
     Agreed,
-    /// Not all members hold the same yet.
+    /// The members are not in sync yet.
     NotYet,
 }
 
-/// Agrees with the other members on what can be forgotten.
+/// Runs GC rounds with the other members.
 #[derive(Clone)]
 pub struct Forgetting {
     members: Members,
     replica: ReplicaHandle,
     mesh: Mesh,
     clock: Clock,
-    /// Notified when all that is gone is to be forgotten, however lately it went.
+    /// Notified to request a full GC, which includes recent tombstones.
     all: Arc<Notify>,
 }
 
@@ -83,15 +84,15 @@ impl Forgetting {
         Self { members, replica, mesh, clock, all: Arc::default() }
     }
 
-    /// Has the members forget all that is gone, as soon as each of them is reached.
+    /// Requests collection of all tombstones, as soon as all members are reachable.
     pub fn forget_all(&self) {
         self.all.notify_one();
     }
 
-    /// Proposes what can be forgotten, whenever it is this node's turn.
+    /// Proposes a GC round whenever it is this node's turn.
     pub(super) async fn run(self, notices: Notices) {
         let mut away_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
-        // Whether all that is gone is to be forgotten, and was not yet.
+        // Whether a full GC is pending.
         let (mut all, mut tries) = (false, 0);
         loop {
             let others = self.members.roster().others(self.members.me).count();
@@ -110,7 +111,7 @@ impl Forgetting {
             let kept = self.kept(&roster, &away_since).filter(|_| is_first);
             notices.set(NoticeKind::Away, kept);
             if away.is_empty() && (all || self.is_next(&reached, every)) {
-                // What one agreement has no room for is left to the next.
+                // A round has a size limit, so repeat until nothing is left.
                 let last = loop {
                     match self.agree(&roster, all).await {
                         Outcome::Agreed => {}
@@ -123,7 +124,7 @@ impl Forgetting {
         }
     }
 
-    /// Whether it is this node's turn to ask the others.
+    /// Whether it is this node's turn to propose.
     fn is_next(&self, others: &BTreeSet<NodeId>, every: Duration) -> bool {
         let turn = self.clock.now().wall_ms / every.as_millis() as u64;
         let turn = turn.wrapping_add(self.replica.progress().borrow().cuts);
@@ -132,7 +133,7 @@ impl Forgetting {
         members.into_iter().nth(next) == Some(&self.members.me)
     }
 
-    /// The state to show where members have been away for so long that a person should know.
+    /// Returns the notice to show if an offline member has blocked GC for too long.
     fn kept(&self, roster: &Roster, away: &BTreeMap<NodeId, Instant>) -> Option<State> {
         let (node, since) = away.iter().min_by_key(|(_, since)| **since)?;
         let name = roster.name_of(node);
@@ -150,7 +151,7 @@ impl Forgetting {
         })
     }
 
-    /// Asks all members to agree on what this node finds.
+    /// Runs one GC round with all members.
     async fn agree(&self, roster: &Roster, all: bool) -> Outcome {
         let members = membership(roster);
         let mut writing = BTreeSet::new();
@@ -187,8 +188,8 @@ impl Forgetting {
         Outcome::NotYet
     }
 
-    /// Asks every member, this node included. Where all but some agree that still write as writers
-    /// which the cut would close, these writers are the error.
+    /// Collects the acknowledgements of all members, including this node. If the only objections
+    /// are about writers that are still in use, the error holds those writers.
     async fn ask_all(
         &self,
         members: &Membership,
@@ -221,7 +222,7 @@ impl Forgetting {
         if writing.is_empty() { Ok(consents) } else { Err(Some(writing)) }
     }
 
-    /// Tells the others that all have agreed. Who does not hear it learns it in its next session.
+    /// Broadcasts the agreement. Members that miss it learn of it in their next session.
     async fn tell_all(&self, members: &Membership, agreed: Agreed) {
         let told = CutQuestion::Add(agreed).encode();
         let telling = stream::iter(self.others(members))
@@ -235,7 +236,7 @@ impl Forgetting {
     }
 }
 
-/// Answers members that ask about a cut.
+/// Serves GC requests from other members.
 pub(super) async fn answer_cuts(
     questions: Lent<Session>,
     members: Members,
@@ -257,14 +258,14 @@ pub(super) async fn answer_cuts(
                 let question = match CutQuestion::decode(&question) {
                     Ok(question) => question,
                     Err(DecodeError::Unknown(_)) => {
-                        // An error means that the one who asked has gone.
+                        // This fails only if the requester is gone.
                         let _ = send.reset(StreamCode::Unknown.number().into());
                         return;
                     }
                     Err(_) => return,
                 };
                 if let Some(answer) = answer(&roster, &replica, question).await {
-                    // An error means that the one who asked has gone.
+                    // This fails only if the requester is gone.
                     let _ = write_answer(&mut send, kind, &answer.encode()).await;
                 }
             };
@@ -273,7 +274,7 @@ pub(super) async fn answer_cuts(
     }
 }
 
-/// The answer to a question; none where this node stops.
+/// Returns the response to a GC request, or `None` if this node is stopping.
 async fn answer(
     roster: &Roster,
     replica: &ReplicaHandle,
@@ -287,7 +288,7 @@ async fn answer(
         CutQuestion::Agree(cut) if cut.members != membership(roster).mark() => {
             CutAnswer::No(Objection::Members)
         }
-        // A node that is about to leave may be the only one that holds what it holds.
+        // A leaving node may hold the only copy of some changes.
         CutQuestion::Agree(_) if replica.is_closed() => CutAnswer::No(Objection::Members),
         CutQuestion::Agree(cut) => {
             replica.agree(cut).await.ok()?.map_or_else(CutAnswer::No, CutAnswer::Agreed)
@@ -299,7 +300,7 @@ async fn answer(
     })
 }
 
-/// The members that have to agree, and the nodes that were members.
+/// Returns the members that must agree, and the ex-members.
 fn membership(roster: &Roster) -> Membership {
     let mut membership = Membership::default();
     for member in roster.all() {

@@ -1,4 +1,4 @@
-//! What this node says first to a peer: who it is, where it is reached, and how it was admitted.
+//! This node's hello: its identity, addresses and membership proof.
 
 use peerage_cluster::roster::{Member, admission_chain, objection_of};
 use peerage_cluster::wire::{Hello, proof};
@@ -9,11 +9,11 @@ use tokio::sync::watch;
 use crate::admission::past::PROOF_CHANGES_MAX;
 use crate::replica::ReplicaHandle;
 
-/// How many admissions a hello shows: this node's, and those that led to it. Its objection to a
-/// removal may come before them.
+/// Maximum length of the admission chain in a hello. One slot is left for an objection to a
+/// removal.
 const PROOF_LINKS: usize = PROOF_CHANGES_MAX - 1;
 
-/// The hello of a member, which follows the roster and this node's addresses.
+/// A member's hello, kept up to date with the roster and its addresses.
 #[derive(Clone)]
 pub(super) struct Greeting {
     me: NodeId,
@@ -22,20 +22,20 @@ pub(super) struct Greeting {
 }
 
 impl Greeting {
-    /// A greeting of this node, beginning with `hello`. The name and the proof in it are set by
-    /// [`Greeting::renew`].
+    /// Creates the state from an initial `hello`. [`Greeting::renew`] fills in the name and the
+    /// proof.
     pub(super) fn new(me: NodeId, replica: ReplicaHandle, hello: Hello) -> Self {
         Self { me, replica, hello: watch::Sender::new(hello) }
     }
 
-    /// The hello as of now; the clock in it is not set.
+    /// Returns the current hello, without the wall clock.
     pub(super) fn hello(&self) -> Hello {
         let digest = self.replica.progress().borrow().digest.clone();
         Hello { digest: Some(digest), ..self.hello.borrow().clone() }
     }
 
-    /// Takes this node's name and its admission from the roster, and its objection to a removal that
-    /// waits.
+    /// Updates the name and the proof from the roster, including any objection to a pending
+    /// removal.
     pub(super) async fn renew(&self) {
         let me = self.me;
         let roster = self.replica.views().borrow().roster.clone();
@@ -52,13 +52,12 @@ impl Greeting {
         });
     }
 
-    /// Says from now on that this node is reached at these addresses.
+    /// Sets the advertised addresses.
     pub(super) fn move_to(&self, addresses: &[Address]) {
         self.hello.send_modify(|hello| hello.addresses = addresses.to_vec());
     }
 
-    /// Whether this node announces an address at which other hosts can reach it: one that is not a
-    /// loopback address.
+    /// Whether this node advertises any non-loopback address.
     pub(super) fn leads_other_hosts_here(&self) -> bool {
         self.hello.borrow().addresses.iter().any(|at| !at.is_loopback())
     }

@@ -1,4 +1,4 @@
-//! Carries what arrives from members to the task that owns it, in bounded numbers at once.
+//! Forwards incoming traffic from members to its owning task, with bounded concurrency.
 
 use std::sync::Arc;
 
@@ -17,20 +17,20 @@ use crate::admission::{Pending, answer};
 use crate::replica::sync::SyncError;
 use crate::replica::{ReplicaHandle, WriteFailure};
 
-/// How many sessions that other members began are served at once, and how many of one member: the
-/// first may be one of a connection that is gone, and that the member has given up.
+/// Maximum number of concurrent inbound sessions, in total and per member. A member may have two,
+/// since the first may belong to a dead connection.
 const SESSIONS_SERVED_MAX: usize = 16;
 const SESSIONS_EACH_MAX: usize = 2;
 
-/// A queue of the mesh, lent to one membership after the other.
+/// A mesh queue that successive memberships take turns to lock.
 pub type Lent<T> = Arc<Mutex<mpsc::Receiver<T>>>;
 
-/// Where the mesh hands in what arrives from members.
+/// The mesh's queues of incoming traffic from members.
 #[derive(Clone)]
 pub struct Inbound {
     /// For the failure detector.
     pub datagrams: Lent<Datagram>,
-    /// For the vitals.
+    /// For the node metadata task.
     pub vitals: Lent<Message>,
     /// The digests of other members.
     pub digests: Lent<Message>,
@@ -38,11 +38,11 @@ pub struct Inbound {
     pub frames: Lent<Frame>,
     /// For anti-entropy.
     pub sessions: Lent<Session>,
-    /// Questions about invitations.
+    /// Queries about the use count of invitations.
     pub questions: Lent<Session>,
-    /// Looks at this node's clock.
+    /// Queries for this node's clock.
     pub clocks: Lent<Session>,
-    /// Questions about what can be forgotten.
+    /// GC round requests.
     pub cuts: Lent<Session>,
 }
 
@@ -69,11 +69,10 @@ pub(super) async fn take_frames(
     tasks: Tasks,
 ) {
     let mut frames = frames.lock().await;
-    // Each peer has places of its own, and a frame keeps them also while it waits until the peer may
-    // bring more changes: so no frame waits for those of another peer.
+    // Permits are per peer and are held while a frame waits for the sync limiter, so no frame waits
+    // for another peer's.
     while let Some(Frame { from, bytes, place }) = frames.recv().await {
-        // The connection of a peer that was put out just now is about to be closed. Until then it may
-        // object.
+        // A just-removed peer is about to be disconnected, but may still object until then.
         let has_say = |peer: &Member| peer.is_current() || peer.may_object();
         if !members.roster().member(&from).is_some_and(has_say) {
             continue;
@@ -115,8 +114,8 @@ pub(super) async fn serve_sessions(
             continue;
         };
         if replica.is_closed() {
-            // A closed replica means that this node is about to leave, and the peer may count on
-            // what this node holds: so this node runs no session any more.
+            // A closed replica means that this node is leaving. Run no more sessions, or the peer
+            // might rely on this node's copy.
             continue;
         }
         let (sessions, room) = (sessions.clone(), room.clone());

@@ -1,4 +1,4 @@
-//! Whether this node may be cut off from the others: see [`peerage_swim::isolation`].
+//! Detects whether this node may be partitioned from the others; see [`peerage_swim::isolation`].
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ use super::liveness::Standings;
 use super::members::Members;
 use crate::notices::Notices;
 
-/// How often this host's network is looked at while it seems to be cut off.
+/// Interval for re-checking the host's network while it appears isolated.
 const LOOK_AGAIN: Duration = Duration::from_secs(2);
 
-/// How long a suspected member may take to answer.
+/// Timeout for probing a suspect member.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
 
-/// Tells whether this node may be cut off: by which members it reaches, and, where some are missed,
-/// by what the host says of its network.
+/// Detects isolation from the members' liveness and, if some are missing, the state of the host's
+/// interfaces.
 #[derive(Clone)]
 pub struct Horizon {
     members: Members,
@@ -32,7 +32,6 @@ pub struct Horizon {
 }
 
 impl Horizon {
-    /// The horizon of a node that announces the addresses in its greeting.
     pub(super) fn new(
         members: Members,
         mesh: Mesh,
@@ -42,14 +41,14 @@ impl Horizon {
         Self { members, mesh, greeting, network }
     }
 
-    /// Which members this node reaches now, and whether it may be cut off.
+    /// Returns which members this node reaches, and whether it may be isolated.
     pub fn sight(&self) -> Sight {
         let standings = self.members.standings();
         Sight::of(standings.values(), &self.network(&standings))
     }
 
-    /// As [`Self::sight`], after the suspected members had a moment to answer: a host that is late
-    /// suspects members that are alive.
+    /// Like [`Self::sight`], but probes the suspect members first, since a slow host suspects live
+    /// ones.
     pub async fn sight_after_asking(&self) -> Sight {
         let mut standings = self.members.standings().as_ref().clone();
         let doubted = standings.iter().filter(|(_, standing)| standing.state == State::Suspect);
@@ -65,7 +64,8 @@ impl Horizon {
         Sight::of(standings.values(), &self.network(&standings))
     }
 
-    /// What the host says of its network; [`Network::Unknown`] where there is no reason to ask.
+    /// Returns the state of the host's network, or [`Network::Unknown`] if there is no reason to
+    /// check.
     fn network(&self, standings: &Standings) -> Network {
         let is_missed = standings.values().any(|standing| standing.state != State::Alive);
         // Agents that announce only loopback addresses need no network card.
@@ -77,7 +77,7 @@ impl Horizon {
     }
 }
 
-/// Keeps a notice for as long as this node may be cut off.
+/// Maintains a notice while this node may be isolated.
 pub(super) async fn follow_sight(horizon: Horizon, notices: Notices) {
     let mut standings = horizon.members.changing_standings();
     loop {

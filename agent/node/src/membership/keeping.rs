@@ -1,4 +1,4 @@
-//! Holds the connections that `proto::overlay` keeps, and closes the others when they are idle.
+//! Keeps connections to the overlay's active view open, and closes other idle connections.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use tracing::debug;
 use super::members::Members;
 use super::tasks::Tasks;
 
-/// How often the connections are looked at while the kept members stay the same.
+/// Interval for checking the connections while the active view is unchanged.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
 
-/// Dials the members that this node keeps, and closes what it does not need.
+/// Dials the members of the active view and closes unneeded connections.
 pub(super) async fn keep_connections(members: Members, mesh: Mesh, tasks: Tasks) {
     let (mut changes, mut before) = (members.changing_kept(), Kept::default());
     let mut used = BTreeMap::new();
@@ -51,8 +51,8 @@ pub(super) async fn keep_connections(members: Members, mesh: Mesh, tasks: Tasks)
     }
 }
 
-/// The connections that are there. `used` tells how much each had carried when it was last seen to be
-/// used, and when that was.
+/// Returns the open connections with their idle times. `used` holds each connection's frame count
+/// and the time of its last change.
 fn held(mesh: &Mesh, used: &mut BTreeMap<NodeId, (u64, Instant)>) -> Vec<Held> {
     let (before, now) = (std::mem::take(used), Instant::now());
     let held = mesh.peers().into_iter().map(|peer| {
@@ -73,8 +73,7 @@ async fn dial(mesh: Mesh, node: NodeId, wait: Duration) {
     }
 }
 
-/// Asks a member about a cut. A member that is alive is dialled if need be; one that is away is not
-/// waited for.
+/// Sends a GC request to a member. Dials it if it is alive, and fails immediately if it is offline.
 pub(super) async fn ask_about_cut(
     (members, mesh): (&Members, &Mesh),
     peer: NodeId,

@@ -1,4 +1,4 @@
-//! Since when each member has not held what this node holds.
+//! Tracks since when each member has been out of sync with this node.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,21 +13,22 @@ use super::members::Members;
 use super::vitals::{AllVitals, VitalsHandle};
 use crate::replica::ReplicaHandle;
 
-/// How often the digests are compared, and so how exact the times are.
+/// Interval for comparing digests, and so the resolution of the times.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// For each member that holds something else: since when, in milliseconds since 1970 by this node's
-/// clock.
+/// Maps each out-of-sync member to when its digest began to differ, in Unix milliseconds by this
+/// node's clock.
 #[derive(Debug, Clone, Default)]
 pub struct Lagging(Arc<Mutex<BTreeMap<NodeId, u64>>>);
 
 impl Lagging {
-    /// Since when a member has held something else; none where it holds the same, or was not looked at.
+    /// Returns since when a member has been out of sync. `None` if it is in sync or has not been
+    /// checked.
     pub fn since(&self, node: &NodeId) -> Option<u64> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(node).copied()
     }
 
-    /// Compares the digests of all members again and again.
+    /// Periodically compares the digests of all members with ours.
     pub(super) async fn follow(
         self,
         members: Members,
@@ -41,7 +42,7 @@ impl Lagging {
             looks.tick().await;
             let (all, own) =
                 (vitals.all().borrow().clone(), replica.progress().borrow().digest.clone());
-            // Nothing was told since the last look, and nothing was written here.
+            // Neither the members' metadata nor our digest has changed.
             if Arc::ptr_eq(&all, &seen) && seen_own.as_ref() == Some(&own) {
                 continue;
             }

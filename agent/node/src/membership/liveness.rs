@@ -1,8 +1,8 @@
-//! The task that owns the failure detector: it feeds `proto::liveness` with datagrams, the roster
-//! and the time, and carries out what it says.
+//! The task that runs the failure detector. It feeds the sans-IO core with datagrams, the roster
+//! and the time, and executes its outputs.
 //!
-//! The mesh is seen through [`Datagrams`] and a bounded queue. A full queue loses datagrams, as a
-//! network would, and the detector is made for that.
+//! It talks to the mesh through [`Datagrams`] and a bounded queue. A full queue drops datagrams,
+//! which the detector tolerates like any packet loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future;
@@ -19,37 +19,37 @@ use peerage_types::identity::Keypair;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-/// How many datagrams may wait for the task.
+/// Capacity of the datagram queue.
 pub const INBOX_LEN: usize = 1_024;
 
-/// How many commands may wait for the task.
+/// Capacity of the command queue.
 const COMMANDS_LEN: usize = 64;
 
-/// How many events a slow listener may lag behind before it misses some. The channel allocates all
-/// slots at once, so each holds only an `Arc`.
+/// Capacity of the event channel. All slots are allocated up front, so each holds only an `Arc`.
 const EVENTS_LEN: usize = 1_024;
 
-/// How many datagrams are handled before the detector's alarms are looked at again.
+/// Maximum number of datagrams handled before timers are checked again.
 const BATCH_MAX: usize = 64;
 
-/// The times when members were last heard of are published this often at most, if
-/// nothing changed that matters more.
+/// Minimum interval for republishing the statuses if only last-seen times have changed.
 const REFRESH: Duration = Duration::from_secs(2);
 
-/// How every member but this node stands, by id.
+/// The status of every other member, by id.
 pub type Standings = Arc<BTreeMap<NodeId, Standing>>;
 
-/// Sends datagrams to peers. It never waits: a datagram that cannot leave at once is dropped.
+/// Sends datagrams to peers without blocking. A datagram that cannot be sent immediately is
+/// dropped.
 pub trait Datagrams: Send + 'static {
     /// Sends a datagram to `node`.
     fn send_datagram(&self, node: NodeId, datagram: Bytes);
 
-    /// Sends a datagram of which the caller finds out by itself whether it arrived.
+    /// Sends a heartbeat, for which the caller checks the ACK itself.
     fn send_beat(&self, node: NodeId, datagram: Bytes) {
         self.send_datagram(node, datagram);
     }
 
-    /// How often `node` has confirmed packets, and the round trip to it; `None` without a connection.
+    /// Returns the number of ACKs from `node` and its round-trip time, or `None` without a
+    /// connection.
     fn confirmations(&self, _node: NodeId) -> Option<(u64, Duration)> {
         None
     }
@@ -66,7 +66,7 @@ impl<F: Fn(NodeId, Bytes) + Send + 'static> Datagrams for F {
 pub struct Heard {
     /// The peer.
     pub from: NodeId,
-    /// What it sent.
+    /// The payload.
     pub bytes: Bytes,
 }
 
@@ -77,7 +77,7 @@ enum Command {
     Goodbye(oneshot::Sender<()>),
 }
 
-/// A handle of the task. The task ends when all handles are gone, or after the goodbye.
+/// A handle to the task. The task ends when all handles are dropped, or after the leave message.
 #[derive(Debug, Clone)]
 pub struct LivenessHandle {
     commands: mpsc::Sender<Command>,
@@ -89,8 +89,8 @@ pub struct LivenessHandle {
 }
 
 impl LivenessHandle {
-    /// Starts the task for the node with this key. It tells `kept` whom the node keeps. The times in
-    /// [`Standing`] are those of `clock`; `inbox` should hold [`INBOX_LEN`] datagrams.
+    /// Starts the task, which publishes the active view to `kept`. The times in [`Standing`] are
+    /// from `clock`. `inbox` should have a capacity of [`INBOX_LEN`].
     pub fn spawn(
         key: Keypair,
         core: Liveness,
@@ -125,58 +125,59 @@ impl LivenessHandle {
         Self { commands, standings, health, events, mark, differing }
     }
 
-    /// From now on, beats carry this number for what the replica holds.
+    /// Sets the short replica digest that heartbeats carry.
     pub fn mark(&self, mark: u32) {
         self.mark.store(mark, Ordering::Relaxed);
     }
 
-    /// The latest member whose beats carried another number, as a value to wait on.
+    /// Returns a watch channel of the last member whose heartbeat carried a different digest.
     pub fn differing(&self) -> watch::Receiver<Option<NodeId>> {
         self.differing.clone()
     }
 
-    /// How the members stand, as a value to read or to wait on.
+    /// Returns a watch channel of the members' statuses.
     pub fn standings(&self) -> watch::Receiver<Standings> {
         self.standings.clone()
     }
 
-    /// By how much this host is slower than it should be: 1 while it keeps up, 9 at most.
+    /// Returns a watch channel of the factor by which this host is running slow, from 1 to 9.
     pub fn local_health_multiplier(&self) -> watch::Receiver<u32> {
         self.health.clone()
     }
 
-    /// What changes from now on. A listener that lags behind by a thousand events misses some.
+    /// Subscribes to liveness changes. A subscriber that lags by more than 1,024 events misses
+    /// some.
     pub fn events(&self) -> broadcast::Receiver<Arc<LivenessEvent>> {
         self.events.subscribe()
     }
 
-    /// A connection with `node` stands.
+    /// Reports a new connection to `node`.
     pub fn met(&self, node: NodeId) {
         self.tell(Command::Met(node));
     }
 
-    /// Something suggests that `node` is down: the failure detector asks it at once.
+    /// Reports a hint that `node` is down, which triggers an immediate probe.
     pub fn evidence(&self, node: NodeId, evidence: Evidence) {
         self.tell(Command::Evidence(node, evidence));
     }
 
-    /// The peer `node` closed its connection with a goodbye.
+    /// Reports that `node` closed its connection because it is shutting down or leaving.
     pub fn left(&self, node: NodeId) {
         self.tell(Command::Left(node));
     }
 
-    /// Tells every member that this node stops. When it returns the datagrams were handed to the
-    /// mesh, and the task has ended.
+    /// Sends a leave message to all members and ends the task. Returns once the datagrams have been
+    /// passed to the mesh.
     pub async fn goodbye(&self) {
         let (done, said) = oneshot::channel();
         if self.commands.send(Command::Goodbye(done)).await.is_ok() {
-            // An error means that the task is gone already: nobody is left to say goodbye.
+            // An error means that the task has already ended.
             let _ = said.await;
         }
     }
 
-    /// Every such command is a hint that makes the detector faster: if the task is behind, the
-    /// command is dropped.
+    /// Sends a command, or drops it if the queue is full. These commands are only hints that speed
+    /// up detection.
     fn tell(&self, command: Command) {
         let _ = self.commands.try_send(command);
     }
@@ -187,7 +188,7 @@ struct Task<D> {
     kept: watch::Sender<Kept>,
     mark: Arc<AtomicU32>,
     differing: watch::Sender<Option<NodeId>>,
-    /// The member that got the latest beat, and how often it had confirmed packets before.
+    /// The recipient of the last heartbeat, and its ACK count before that.
     beat: Option<(NodeId, u64)>,
     key: Keypair,
     clock: Clock,
@@ -196,9 +197,9 @@ struct Task<D> {
     health: watch::Sender<u32>,
     events: broadcast::Sender<Arc<LivenessEvent>>,
     published: Instant,
-    /// Whether a datagram was heard since `published`.
+    /// Whether a datagram was received since `published`.
     unpublished: bool,
-    /// The events since `published`. They are told once the standings are published.
+    /// Events since `published`. They are sent after the statuses have been published.
     untold: Vec<LivenessEvent>,
 }
 
@@ -213,8 +214,8 @@ impl<D: Datagrams> Task<D> {
         let mut batch = Vec::with_capacity(BATCH_MAX);
         loop {
             let deadline = self.core.next_deadline().map(|deadline| self.clock.zero() + deadline);
-            // Datagrams are handled before alarms: after a stall, the answers of members that would
-            // be accused wait in the inbox.
+            // Handle datagrams before timers: after a local stall, the responses of members that
+            // would be suspected are waiting in the inbox.
             tokio::select! {
                 biased;
                 command = commands.recv() => match command {
@@ -257,7 +258,7 @@ impl<D: Datagrams> Task<D> {
                         }
                     }
                     self.unpublished = true;
-                    // A flood must not keep the alarms from being served.
+                    // A flood of datagrams must not starve the timers.
                     if count == BATCH_MAX {
                         self.expire_if_due();
                     }
@@ -269,8 +270,7 @@ impl<D: Datagrams> Task<D> {
             if *self.kept.borrow() != *self.core.kept() {
                 self.kept.send_replace(self.core.kept().clone());
             }
-            // The standings are published once for a whole batch, since they are as long as the
-            // roster.
+            // Publish once per batch, since the status map is as large as the roster.
             if !self.untold.is_empty() || (self.unpublished && self.published.elapsed() >= REFRESH)
             {
                 self.publish();
@@ -323,7 +323,7 @@ impl<D: Datagrams> Task<D> {
         self.published = Instant::now();
         self.unpublished = false;
         for event in self.untold.drain(..) {
-            // An error means that nobody listens. The standings show the change, too.
+            // There may be no subscribers.
             let _ = self.events.send(Arc::new(event));
         }
     }
@@ -386,7 +386,7 @@ mod tests {
         ((0..of).map(|node| start(node, 1, of, &inboxes)).collect(), inboxes)
     }
 
-    /// Waits until `node` says of `about` that it is `state`, for `bound` at most.
+    /// Waits at most `bound` until `node` sees `about` in `state`.
     async fn until(node: &Node, about: NodeId, state: State, bound: Duration) -> Standing {
         let mut standings = node.handle.standings();
         let seen = standings.wait_for(|s| s.get(&about).is_some_and(|s| s.state == state));
@@ -433,7 +433,7 @@ mod tests {
         }
     }
 
-    /// A node has such a life after a member has made up the latest life that was believed.
+    /// A node gets such a boot number after a member has forged the largest accepted one for it.
     #[tokio::test(start_paused = true)]
     async fn the_largest_boot_number_that_is_believed_has_grown_since_1970() {
         let inboxes = Inboxes::default();

@@ -1,5 +1,5 @@
-//! Acts on changes of who is connected: the failure detector hears of them, and two members that
-//! meet give each other what they lack.
+//! Handles connect and disconnect events: informs the failure detector and syncs with newly
+//! connected members.
 
 use std::sync::Arc;
 
@@ -20,10 +20,10 @@ use super::stalls;
 use super::tasks::Tasks;
 use crate::notices::Notices;
 
-/// How many sessions run at once with peers because they were just met.
+/// Maximum number of concurrent sessions triggered by new connections.
 const SESSIONS_MAX: usize = 8;
 
-/// The task that follows the mesh.
+/// The task that handles mesh events.
 pub(super) struct Meetings {
     pub(super) members: Members,
     pub(super) mesh: Mesh,
@@ -35,7 +35,7 @@ pub(super) struct Meetings {
 }
 
 impl Meetings {
-    /// Follows the mesh for as long as it lives.
+    /// Handles mesh events until the mesh ends.
     pub(super) async fn follow(self) {
         let room = Arc::new(Semaphore::new(SESSIONS_MAX));
         let mut events = self.mesh.events();
@@ -55,7 +55,7 @@ impl Meetings {
                 Ok(Event::Moved { peer, from, to, lossy }) => {
                     self.tell_moved(peer, from, to);
                     if lossy {
-                        // What was pushed on the former path may be lost.
+                        // Pushes on the previous path may be lost.
                         self.catch_up(peer);
                     }
                 }
@@ -63,7 +63,7 @@ impl Meetings {
                 Ok(Event::Refused { peer, .. }) => {
                     self.liveness.evidence(peer, Evidence::Refused);
                 }
-                // A node that was reached and refused the dial is alive.
+                // Only this error is evidence: a node that rejects the dial is alive.
                 Ok(Event::Unreachable { peer, error: DialError::Unreachable { .. }, .. }) => {
                     self.liveness.evidence(peer, Evidence::Unreachable);
                 }
@@ -75,8 +75,8 @@ impl Meetings {
         }
     }
 
-    /// Takes note of a peer that is connected now; `theirs` is the digest in its hello. `room`
-    /// bounds how many of the sessions that begin here run at once.
+    /// Handles a new connection. `theirs` is the digest from the peer's hello, and `session_slots`
+    /// limits the sessions started here.
     fn meet(
         &self,
         peer: NodeId,
@@ -85,7 +85,7 @@ impl Meetings {
         past: &mut occasions::Meetings,
     ) {
         if !self.members.roster().is_current(&peer) {
-            // The peer was put out between its hello and now.
+            // The peer was removed after its hello.
             return self.mesh.close(peer, CloseCode::Removed, "no longer a member");
         }
         let state = self.members.standing(&peer).map(|standing| standing.state);
@@ -93,8 +93,8 @@ impl Meetings {
         let is_among_many = self.members.changing_kept().borrow().is_partial;
         let begins = past.meet(Meeting { peer, was_away, is_among_many });
         self.liveness.met(peer);
-        // No session runs where both hold the same. Where many peers connect at once, `room` admits
-        // only a few sessions; what is still missing is found by comparing digests.
+        // Skip the session if the digests match. If many peers connect at once, only a few get a
+        // session; the digest exchange repairs the rest.
         let sessions = self.sessions.clone();
         let place = begins.then(|| room.clone().try_acquire_owned().ok()).flatten();
         self.tasks.spawn(async move {
@@ -108,7 +108,7 @@ impl Meetings {
         });
     }
 
-    /// Tells the failure detector what the end of a connection says of the peer.
+    /// Reports to the failure detector what a disconnect implies about the peer.
     fn part(&self, peer: NodeId, reason: &DisconnectReason, past: &mut occasions::Meetings) {
         let roster = self.members.roster();
         past.retain(|node| roster.is_current(node));
@@ -116,15 +116,15 @@ impl Meetings {
             DisconnectReason::ByPeer { code: CloseCode::Shutdown | CloseCode::Leaving, .. } => {
                 self.liveness.left(peer)
             }
-            // The peer's agent may have ended without a goodbye.
+            // The peer's agent may have died without a leave message.
             DisconnectReason::ByPeer { code: CloseCode::Dropped, .. }
             | DisconnectReason::Silent
             | DisconnectReason::Failed(_) => {
                 past.broke(peer);
                 self.liveness.evidence(peer, Evidence::Unreachable);
             }
-            // What waited for the peer is lost. The peer may take the next connection for the same one, and begin no
-            // session itself.
+            // The queued pushes are lost, and the peer may not start a session itself because it
+            // cannot see the gap.
             DisconnectReason::Here { code: CloseCode::Overrun, .. } => self.catch_up(peer),
             // A reset comes from an agent that is up again.
             DisconnectReason::Here { .. }
@@ -146,7 +146,7 @@ impl Meetings {
         self.chronicle.tell_of(&name, "path", message);
     }
 
-    /// Runs a session with a member that may not have received what was pushed to it.
+    /// Spawns a session with a member that may have missed pushes.
     fn catch_up(&self, peer: NodeId) {
         let sessions = self.sessions.clone();
         self.tasks.spawn(async move {
@@ -155,7 +155,7 @@ impl Meetings {
     }
 }
 
-/// Whether after this event large messages may get through to another set of members than before.
+/// Whether this event may change the set of peers with an MTU black hole.
 fn may_change_stalls(event: &Result<Event, RecvError>) -> bool {
     match event {
         Ok(event) => matches!(

@@ -1,5 +1,5 @@
-//! The members as this node knows them: the roster tells which nodes belong, the failure detector
-//! tells which of them are alive.
+//! This node's view of the members: membership from the roster, and liveness from the failure
+//! detector.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use super::liveness::{LivenessHandle, Standings};
 use crate::replica::{ReplicaHandle, Views};
 
-/// What the roster and the failure detector say of the members, as of now.
+/// A live view of the roster and the members' liveness.
 #[derive(Clone)]
 pub struct Members {
     /// This node.
@@ -24,7 +24,6 @@ pub struct Members {
 }
 
 impl Members {
-    /// The members of the Data Center to which a replica belongs.
     pub(super) fn new(
         me: NodeId,
         replica: &ReplicaHandle,
@@ -34,50 +33,49 @@ impl Members {
         Self { me, views: replica.views(), standings: liveness.standings(), kept }
     }
 
-    /// The members with which this node keeps a connection.
+    /// Returns the active view: the members to which this node keeps a connection.
     pub fn kept(&self) -> Kept {
         self.kept.borrow().clone()
     }
 
-    /// The same, as a value to wait on.
+    /// Returns a watch channel of the active view.
     pub(super) fn changing_kept(&self) -> watch::Receiver<Kept> {
         self.kept.clone()
     }
 
-    /// The members, as of the last commit.
+    /// Returns the roster as of the last commit.
     pub fn roster(&self) -> Arc<Roster> {
         self.views.borrow().roster.clone()
     }
 
-    /// The roster and the other views, as a value to read or to wait on.
+    /// Returns a watch channel of the roster and the other views.
     pub(super) fn views(&self) -> watch::Receiver<Views> {
         self.views.clone()
     }
 
-    /// How every member but this node stands.
+    /// Returns the status of every other member.
     pub fn standings(&self) -> Standings {
         self.standings.borrow().clone()
     }
 
-    /// The same, as a value to read or to wait on.
+    /// Returns a watch channel of the members' statuses.
     pub fn changing_standings(&self) -> watch::Receiver<Standings> {
         self.standings.clone()
     }
 
-    /// How one of the others stands.
+    /// Returns the status of another member.
     pub fn standing(&self, node: &NodeId) -> Option<Standing> {
         self.standings.borrow().get(node).cloned()
     }
 
-    /// The current members that are believed to be alive, without this node.
+    /// Returns the other current members that are believed to be alive.
     pub fn alive(&self) -> BTreeSet<NodeId> {
         let standings = self.standings();
         let alive = |id: &NodeId| standings.get(id).is_some_and(|s| s.state == State::Alive);
         self.roster().others(self.me).filter(alive).collect()
     }
 
-    /// The current members that are not known to be away, so that they answer or may answer. This
-    /// node is not among them.
+    /// Returns the other current members that are not known to be down or stopped.
     pub fn reached(&self) -> BTreeSet<NodeId> {
         let standings = self.standings();
         let is_away = |id: &NodeId| {

@@ -1,10 +1,9 @@
-//! The tasks of a node that belongs to a Data Center, from joining or starting until it leaves or
-//! is put out.
+//! The tasks of a cluster member, from its join or startup until it leaves or is removed.
 //!
-//! Everything here is wired by channels that never block an owner: the mesh hands in datagrams,
-//! messages, frames and sessions; the replica, the failure detector and the vitals each own their
-//! state; the tasks here only carry between them, and each takes exactly the handles that it uses.
-//! `starting` wires them.
+//! The replica, the failure detector and the node metadata each own their state, and are connected
+//! by channels that never block an owner. The mesh delivers datagrams, messages, frames and
+//! sessions. The tasks here only move data between these owners, and each takes just the handles
+//! that it uses. `start` wires them up.
 
 mod addresses;
 mod appeal;
@@ -73,11 +72,11 @@ use tasks::Tasks;
 use timekeeping::ClockStanding;
 use vitals::VitalsHandle;
 
-/// How long a node that stops waits for its replica to push the last writes.
+/// Timeout for pushing the last writes at shutdown.
 const FLUSH_MAX: Duration = Duration::from_millis(250);
 
-/// A running membership, which its node starts, opens and stops. A caller takes out the handles
-/// that it uses.
+/// A running membership, which the node starts, opens and stops. Callers clone the handles that
+/// they need.
 pub struct Membership {
     /// The Data Center.
     pub datacenter: DataCenterId,
@@ -87,29 +86,29 @@ pub struct Membership {
     pub replica: ReplicaHandle,
     /// The members.
     pub members: Members,
-    /// Brings this node's changes to other members, and their changes to this node.
+    /// Anti-entropy sessions with other members.
     pub sessions: Sessions,
-    /// The vitals.
+    /// The node metadata of all members.
     pub vitals: VitalsHandle,
-    /// The admissions under way.
+    /// The admissions in progress.
     pub pending: Arc<Pending>,
     /// The mesh.
     pub mesh: Mesh,
-    /// How this node's clock stands.
+    /// The state of this node's clock.
     pub time: watch::Receiver<ClockStanding>,
-    /// The states of this node that need a person.
+    /// This node's notices: conditions that need an operator.
     pub notices: Notices,
-    /// The objections of other nodes to this membership.
+    /// Rejections of this membership by other nodes.
     pub objections: Objections,
-    /// Tells whether this node may be cut off.
+    /// Detects whether this node may be partitioned.
     pub horizon: Horizon,
-    /// Calls the nodes that were put out.
+    /// Dials removed nodes to inform them.
     pub calling: Calling,
-    /// Agrees with the other members on what can be forgotten.
+    /// Runs tombstone GC rounds with the other members.
     pub forgetting: Forgetting,
-    /// Since when members do not hold what this node holds.
+    /// Tracks since when each member has been out of sync with this node.
     pub lagging: Lagging,
-    /// Tells of what happens to the members.
+    /// Publishes membership events.
     pub chronicle: Chronicle,
     liveness: LivenessHandle,
     greeting: Greeting,
@@ -118,7 +117,7 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Ends all tasks; with a goodbye, the others are told first.
+    /// Stops all tasks, optionally after flushing writes and sending a leave message.
     pub async fn stop(&self, goodbye: bool) {
         if goodbye {
             let _ = tokio::time::timeout(FLUSH_MAX, self.replica.flush()).await;
@@ -129,23 +128,23 @@ impl Membership {
         self.notices.forget(&OF_A_MEMBER);
     }
 
-    /// Tells the node that this membership must end. Only the node can end it.
+    /// Asks the node to end this membership, which only the node can do.
     pub fn end(&self, end: End) {
-        // A full queue means that the node was told several times already, and has not acted yet.
+        // A full queue means that earlier requests are still pending.
         let _ = self.ended.try_send(end);
     }
 
-    /// The members, as of the last commit.
+    /// Returns the roster as of the last commit.
     pub fn roster(&self) -> Arc<Roster> {
         self.members.roster()
     }
 
-    /// The tags and the maintenances, as of the last commit.
+    /// Returns the tags and maintenance states as of the last commit.
     pub fn marks(&self) -> Arc<Marks> {
         self.members.views().borrow().marks.clone()
     }
 
-    /// What this node says first to a peer; the clock in it is not set.
+    /// Returns this node's hello, without the wall clock.
     pub fn hello(&self) -> Hello {
         self.greeting.hello()
     }

@@ -1,5 +1,5 @@
-//! Sets the notices of a member that follow from the roster, the circle of vitals and the room for
-//! settings, and tells the other members of all notices that stand on this node.
+//! Maintains the notices derived from the roster, the metadata peer subset and the settings quota,
+//! and publishes all of this node's notices to the other members.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,11 @@ use super::vitals::circle::CIRCLE_MAX;
 use crate::notices::Notices;
 use crate::replica::{Progress, ReplicaHandle};
 
-/// What to do where the settings are short of room.
+/// The hint for a nearly full settings quota.
 const MAKE_ROOM: &str = "take away what is not needed: `peerage settings unset PATH`; `peerage \
                          status` shows how much lives, and a write that is refused what takes most";
 
-/// The kinds that end with the membership.
+/// The notice kinds that are cleared when the membership ends.
 pub(super) const OF_A_MEMBER: [NoticeKind; 14] = [
     NoticeKind::Removal,
     NoticeKind::Peers,
@@ -36,8 +36,7 @@ pub(super) const OF_A_MEMBER: [NoticeKind; 14] = [
     NoticeKind::Away,
 ];
 
-/// Updates these notices as the members change, and tells the others of all notices that stand on
-/// this node.
+/// Updates the roster-derived notices, and publishes all notices in this node's metadata.
 pub(super) async fn follow_notices(members: Members, vitals: VitalsHandle, notices: Notices) {
     let mut views = members.views();
     let mut circles = vitals.circle_changes();
@@ -64,8 +63,7 @@ pub(super) async fn follow_notices(members: Members, vitals: VitalsHandle, notic
     }
 }
 
-/// Says whether the settings are short of room, and whether a member has contradicted itself, as they
-/// change.
+/// Updates the notices for the settings quota and for equivocation.
 pub(super) async fn follow_settings(replica: ReplicaHandle, members: Members, notices: Notices) {
     let mut progress = replica.progress();
     let mut stands = false;
@@ -83,7 +81,8 @@ pub(super) async fn follow_settings(replica: ReplicaHandle, members: Members, no
     }
 }
 
-/// The state to show where the settings are nearly full, with the node that wrote most of what they hold.
+/// Returns the notice for a nearly full quota. It names a node that wrote more than half of the
+/// data, if there is one.
 fn short_of_room(message: String, progress: &Progress, roster: &Roster) -> State {
     let Room { settings, records, .. } = progress.room;
     let most = progress.largest_writer.filter(|(_, bytes)| {
@@ -105,7 +104,7 @@ fn short_of_room(message: String, progress: &Progress, roster: &Roster) -> State
     )
 }
 
-/// Who asked to remove a member that belongs until another member says so, too, and what to do.
+/// Returns the message and hint for a member whose removal awaits a second member's confirmation.
 pub fn asked_out(member: &roster::Member, roster: &Roster) -> Option<(String, String)> {
     let asked = member.asked_out()?;
     let name = &member.name;
@@ -121,7 +120,8 @@ pub fn asked_out(member: &roster::Member, roster: &Roster) -> Option<(String, St
     ))
 }
 
-/// The state to show where a member signed two different changes as one.
+/// Returns the notice for a member that has equivocated: signed two different changes with the same
+/// sequence number.
 fn contradiction(twice: &BTreeMap<NodeId, u64>, roster: &Roster) -> Option<State> {
     let (node, seq) = twice.iter().find(|(node, _)| roster.is_current(node))?;
     let name = roster.name_of(node);
@@ -132,7 +132,7 @@ fn contradiction(twice: &BTreeMap<NodeId, u64>, roster: &Roster) -> Option<State
     Some(State::new(message, format!("take it out: `peerage remove {name}`")))
 }
 
-/// Why a member shows with a suffix, and what to do.
+/// Returns the message and hint for a member whose name has a suffix because of a clash.
 pub fn name_clash(member: &roster::Member, roster: &Roster) -> Option<(String, String)> {
     let holder = roster.holder_above(member)?;
     Some((
@@ -145,15 +145,15 @@ pub fn name_clash(member: &roster::Member, roster: &Roster) -> Option<(String, S
     ))
 }
 
-/// Why this node may let nobody in, and what to do.
+/// Returns the notice for this node not being allowed to admit others.
 fn held_back(me: &roster::Member, roster: &Roster) -> Option<State> {
     let why = roster.why_unaccepted(me)?;
     let hint = format!("if it is to stay: `peerage members accept {}` on another member", me.name);
     Some(State::new(format!("this node may not let others in: {why}"), hint))
 }
 
-/// The state to show where there are so many members that this node does not exchange vitals with
-/// all.
+/// Returns the notice for a cluster so large that this node exchanges metadata with only some
+/// members.
 fn incomplete_vitals(others: usize, circle: usize) -> Option<State> {
     (others > CIRCLE_MAX && circle < others).then(|| {
         let message = format!(

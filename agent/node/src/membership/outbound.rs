@@ -1,5 +1,5 @@
-//! What leaves for members: datagrams of the failure detector, messages of the vitals and pushes of
-//! the replica, each carried by the mesh. None of it waits for a peer.
+//! Adapters that send the failure detector's datagrams, node metadata and replica pushes over the
+//! mesh. None of them waits for a peer.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::liveness::Datagrams;
 use super::vitals::Messages;
 use crate::replica::sync::Outbox;
 
-/// The mesh as the outbox of pushes.
+/// Sends replica pushes over the mesh.
 pub(super) struct MeshOutbox(pub(super) Mesh);
 
 impl Outbox for MeshOutbox {
@@ -21,7 +21,7 @@ impl Outbox for MeshOutbox {
     }
 }
 
-/// The mesh as the carrier of the failure detector's datagrams.
+/// Sends the failure detector's datagrams over the mesh.
 pub(super) struct MeshDatagrams(pub(super) Mesh);
 
 impl Datagrams for MeshDatagrams {
@@ -38,7 +38,7 @@ impl Datagrams for MeshDatagrams {
     }
 }
 
-/// The mesh as the carrier of vitals.
+/// Sends node metadata over the mesh.
 pub(super) struct MeshMessages(pub(super) Mesh);
 
 impl Messages for MeshMessages {
@@ -47,8 +47,8 @@ impl Messages for MeshMessages {
     }
 
     fn has_time(&self) -> bool {
-        // The choice is random: vitals count their rounds, and if this counted too, the two counts
-        // could skip the same kind of round for ever.
+        // Skip rounds at random. The metadata task counts its rounds, so a second counter could
+        // always skip the same kind of round.
         rand::random_range(0..self.0.lateness()) == 0
     }
 }

@@ -1,4 +1,4 @@
-//! What a membership is made of, and what it says of this node first.
+//! The dependencies of a membership, and its initial hello and metadata.
 
 use std::sync::Arc;
 
@@ -20,48 +20,48 @@ use super::vitals::host::Look;
 use crate::feed::{Feed, Happening};
 use crate::notices::Notices;
 
-/// What a membership is made of.
+/// The dependencies needed to start a membership.
 pub struct Parts<D> {
     /// This node's key.
     pub key: Keypair,
-    /// The number of this start of the agent.
+    /// The agent's boot number.
     pub boot: u64,
-    /// Tells this start of the agent from the start of another host with the same key.
+    /// Distinguishes this boot from that of another host with the same key.
     pub instance: u64,
-    /// The machine, as far as it is known.
+    /// The machine fingerprint, if known.
     pub machine: Option<Vec<u8>>,
     /// The version of the agent.
     pub version: String,
-    /// Where this node is reached, now and later, the best first.
+    /// A watch channel of this node's addresses, best first.
     pub addresses: watch::Receiver<Vec<Address>>,
-    /// With how many members this node keeps connections at most.
+    /// Maximum size of the active view.
     pub connections: usize,
-    /// The time.
+    /// The clock.
     pub clock: Clock,
-    /// How the host is looked at.
+    /// Samples the host's metrics.
     pub look: Look,
-    /// How its network is looked at.
+    /// Reads the state of the host's network.
     pub network: NetworkLook,
-    /// The replica, as the disk holds it.
+    /// The replica, as loaded from disk.
     pub replica: Replica,
     /// The disk.
     pub disk: Arc<D>,
     /// The mesh.
     pub mesh: Mesh,
-    /// What arrives over the mesh.
+    /// The queues of incoming mesh traffic.
     pub inbound: Inbound,
-    /// Where changes of settings are told.
+    /// The feed for settings changes.
     pub changes: Feed<SignedChange>,
-    /// Where everything else is told.
+    /// The feed for events.
     pub happenings: Feed<Happening>,
-    /// The states of this node that need a person.
+    /// This node's notices: conditions that need an operator.
     pub notices: Notices,
-    /// Told when this node no longer belongs, or when its disk cannot be used any more.
+    /// Receives a message when this node is no longer a member or its disk has failed.
     pub ended: mpsc::Sender<End>,
 }
 
 impl<D> Parts<D> {
-    /// What the vitals say of this node at first.
+    /// Returns this node's initial metadata.
     pub(super) fn vitals(&self) -> Vitals {
         Vitals {
             version: Some(self.version.clone()),
@@ -72,7 +72,7 @@ impl<D> Parts<D> {
         }
     }
 
-    /// The hello as far as it is known without the roster.
+    /// Returns the initial hello, without the fields that depend on the roster.
     pub(super) fn hello(&self) -> Hello {
         Hello {
             wire_version: WIRE_VERSION,
@@ -95,8 +95,7 @@ impl<D> Parts<D> {
     }
 }
 
-/// When the agent started, by its clock as it is now; zero where the clock was set back so far that
-/// this would be negative.
+/// Returns the agent's start time according to the current wall clock, saturating at zero.
 fn started_ms(now: Now) -> u64 {
     now.wall_ms.saturating_sub(now.mono.as_millis() as u64)
 }

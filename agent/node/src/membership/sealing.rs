@@ -1,4 +1,5 @@
-//! Publishes this node's sealing key, and gives members the keys of secrets that they lack.
+//! Publishes this node's sealing key, and distributes the encryption keys for secrets to members
+//! that lack them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,28 +13,27 @@ use tracing::{debug, warn};
 use super::members::Members;
 use crate::replica::{ReplicaHandle, Untransacted, Views};
 
-/// How long each further member that has a key waits before it gives it to one that lacks it: the first may
-/// have done so by then.
+/// Stagger between the holders of a key, so that usually only the first one shares it.
 const TURN: Duration = Duration::from_millis(700);
 
-/// How often this node looks, though nothing has changed.
+/// Interval for checking when nothing has changed.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
 
-/// How long this node waits after a write that failed, and between two rounds of wrapped keys.
+/// Delay after a failed write.
 const RETRY: Duration = Duration::from_secs(5);
 const BETWEEN: Duration = Duration::from_millis(100);
 
-/// How many keys are wrapped in one go.
+/// Maximum number of keys wrapped per batch.
 const WRAPPED_AT_ONCE: usize = 64;
 
-/// Runs for as long as the membership goes on.
+/// Distributes keys until the membership ends.
 pub(super) async fn share_keys(members: Members, replica: ReplicaHandle) {
     let mut views = replica.views();
     let mut seen: BTreeMap<Wrap, Instant> = BTreeMap::new();
     let (mut published, mut mended) = (None, None);
     loop {
         views.mark_unchanged();
-        // Whoever writes over it again and again is not answered each time.
+        // Rate-limit republishing, in case another node keeps overwriting the key.
         if published.is_none_or(|at: Instant| at.elapsed() >= RETRY) {
             match publish(&members, &replica).await {
                 Ok(true) => published = Some(Instant::now()),
@@ -56,8 +56,8 @@ pub(super) async fn share_keys(members: Members, replica: ReplicaHandle) {
     }
 }
 
-/// Writes this node's sealing key into its record, unless it is there, or nobody needs it. Answers with
-/// whether it was written, and with an error where that failed.
+/// Writes this node's sealing key to its roster record, unless it is already there or no secrets
+/// are in use. Returns whether it was written, or an error if the write failed.
 async fn publish(members: &Members, replica: &ReplicaHandle) -> Result<bool, ()> {
     let me = members.me;
     let decide = move |replica: &Replica, views: &Views| {
@@ -70,7 +70,7 @@ async fn publish(members: &Members, replica: &ReplicaHandle) -> Result<bool, ()>
     };
     match replica.transact(Actor::agent(), false, decide).await {
         Err(Untransacted::Failed(error)) => {
-            // What is wrong with the disk or the clock is told as a notice.
+            // Disk and clock problems already have their own notices.
             debug!(%error, "this node's key for secrets is not published yet");
             Err(())
         }
@@ -78,7 +78,8 @@ async fn publish(members: &Members, replica: &ReplicaHandle) -> Result<bool, ()>
     }
 }
 
-/// Gives the keys whose turn it is. Answers with when to look again.
+/// Shares the missing keys for which it is this node's turn. Returns the delay until the next
+/// check.
 async fn share(
     members: &Members,
     replica: &ReplicaHandle,
@@ -105,7 +106,7 @@ async fn share(
     let (ready, later): (Vec<_>, Vec<_>) = due.into_iter().partition(|(_, at)| *at <= now);
     let wraps: BTreeSet<Wrap> = ready.iter().map(|(wrap, _)| *wrap).take(WRAPPED_AT_ONCE).collect();
     if !wraps.is_empty() {
-        // Those that could not be given now are tried again, but others first.
+        // Failed keys are retried later, after the others.
         let given = give(members, replica, &wraps).await;
         for wrap in wraps.iter().filter(|_| !given) {
             seen.insert(*wrap, now + LOOK_EVERY);
@@ -118,7 +119,7 @@ async fn share(
     next.unwrap_or(LOOK_EVERY).min(LOOK_EVERY)
 }
 
-/// Wraps keys for members and writes them, each epoch by itself. Answers with whether all went well.
+/// Wraps keys for members and writes them, one write per epoch. Returns whether all succeeded.
 async fn give(members: &Members, replica: &ReplicaHandle, wraps: &BTreeSet<Wrap>) -> bool {
     let (roster, wanted, wraps) = (members.roster(), wraps.len(), wraps.clone());
     let look = replica.read(move |replica| wrapping(replica, &roster, &wraps)).await;
@@ -140,7 +141,7 @@ async fn give(members: &Members, replica: &ReplicaHandle, wraps: &BTreeSet<Wrap>
     all
 }
 
-/// Mends this node's own keys where somebody wrote something else in their place.
+/// Repairs this node's own keys if another member has overwritten them.
 async fn mend(replica: &ReplicaHandle) {
     let decide = move |replica: &Replica, _: &Views| {
         let edits = mending(replica, &mut rand::rng());

@@ -1,5 +1,5 @@
-//! Sessions with members, in which each side gives the other what it lacks; pushes, which bring
-//! what is new; and which members are known to hold what this node holds.
+//! Replication with members: anti-entropy sessions, incoming pushes, and tracking of which members
+//! are in sync.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,30 +23,30 @@ use crate::replica::ReplicaHandle;
 use crate::replica::receipts::Receipts;
 use crate::replica::sync::{SessionReport, SyncError, session, take_push};
 
-/// How many other members are asked on which floor they stand.
+/// Maximum number of members asked to confirm a GC watermark.
 const VOICES_MAX: usize = 15;
 
-/// How long each may take to answer.
+/// Timeout for each confirmation.
 const VOICE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often a session is begun anew because other members were bringing much. Comparing digests finds what is left.
+/// Maximum number of session retries while the sync limiter is busy. The digest exchange repairs
+/// whatever remains.
 const TURNS_MAX: usize = 8;
 
-/// Brings this node's changes to other members, and their changes to this node.
+/// Exchanges changes with other members.
 #[derive(Clone)]
 pub struct Sessions {
     members: Members,
     replica: ReplicaHandle,
     receipts: Arc<Receipts>,
     mesh: Mesh,
-    /// What was said in the log of members that are of a newer version.
+    /// Throttles log messages about members with a newer version.
     newer: Arc<Lines<NodeId>>,
-    /// What was said there of members that claim more than they can prove.
+    /// Throttles log messages about members that claim unproven changes.
     claiming: Arc<Lines<NodeId>>,
 }
 
 impl Sessions {
-    /// The sessions of one replica, whose receipts are counted.
     pub(super) fn new(
         members: Members,
         replica: ReplicaHandle,
@@ -56,11 +56,12 @@ impl Sessions {
         Self { members, replica, receipts, mesh, newer: Arc::default(), claiming: Arc::default() }
     }
 
-    /// Runs a session with a member now. Returns whether the session came to its end: then the
-    /// member has on its disk what this node had on its own disk.
+    /// Runs a session with a member. Returns whether it completed, in which case the member has
+    /// stored everything that this node had stored.
     pub async fn synchronise(&self, peer: NodeId) -> bool {
         match self.session(peer).await {
-            // The member has not heard yet what only this node has.
+            // This session was a resync, so the member still lacks the changes that only this node
+            // has.
             Some(SessionReport { returned: true, .. }) => {
                 let next = self.session(peer).await;
                 next.is_some_and(|report| !report.returned)
@@ -92,8 +93,8 @@ impl Sessions {
         opened.inspect_err(|error| debug!(peer = %peer.short(), %error, "no session")).ok()
     }
 
-    /// Runs a session on a stream. Where another member is just bringing much, a new session follows once that has
-    /// come: this peer may hold something else.
+    /// Runs a session on a stream. If another member's large sync is in progress, retries
+    /// afterwards, since this peer may have different changes.
     pub(super) async fn run(
         &self,
         peer: NodeId,
@@ -113,8 +114,8 @@ impl Sessions {
         outcome
     }
 
-    /// Runs a session on a stream, unless nothing large gets through to the peer: then the stream
-    /// is reset, so that its data does not hold up small messages.
+    /// Runs a session on a stream. On an MTU black hole the stream is reset, so that its data does
+    /// not block small messages.
     async fn run_once(
         &self,
         peer: NodeId,
@@ -152,14 +153,14 @@ impl Sessions {
             }
             _ => return outcome,
         };
-        // An error means that the stream has ended by itself.
+        // This fails only if the stream is already closed.
         let _ = send.reset(code.number().into());
         let _ = recv.stop(code.number().into());
         outcome
     }
 
-    /// Whether most of the other members stand on the floor of that id, as `peer` does. Those that
-    /// cannot be asked count as if they did not.
+    /// Whether a majority of the other members, including `peer`, confirms this GC watermark.
+    /// Members that do not respond count against it.
     async fn others_stand_on(&self, floor: u64, peer: NodeId) -> bool {
         let question = CutQuestion::Stand(floor).encode();
         let roster = self.members.roster();
@@ -175,30 +176,29 @@ impl Sessions {
         1 + agreeing > asked - agreeing
     }
 
-    /// Takes in one frame that a member pushed: changes or receipts.
+    /// Handles a pushed frame of changes or receipts.
     pub(super) async fn take_push(&self, from: NodeId, frame: &[u8]) -> Result<(), SyncError> {
         let outbox = MeshOutbox(self.mesh.clone());
         take_push(self.members.me, from, frame, &self.replica, &self.receipts, &outbox).await
     }
 
-    /// The digest of what is on this node's disk.
+    /// Returns the digest of this node's durable state.
     pub(super) fn digest(&self) -> String {
         self.replica.progress().borrow().digest.clone()
     }
 
-    /// Whether somebody on this node waits for receipts.
+    /// Whether a local caller is waiting for receipts.
     pub(super) fn awaits_receipts(&self) -> bool {
         self.receipts.are_awaited()
     }
 
-    /// Whether another member is known to hold what this node holds.
+    /// Whether another member is known to have this node's digest.
     pub(super) fn is_agreed(&self) -> bool {
         self.receipts.knows_agreement(self.digest().as_bytes())
     }
 
-    /// Whether a peer whose disk has the digest `theirs` holds what this node holds. Where that
-    /// agreement is news, or someone on this node waits for receipts, it counts as the peer's
-    /// receipt for all that this node holds.
+    /// Returns whether the peer's digest equals ours. If the match is new, or receipts are awaited,
+    /// it is recorded as the peer's receipt for all of this node's changes.
     pub(super) async fn agrees(&self, peer: NodeId, theirs: &[u8]) -> bool {
         if self.digest().as_bytes() != theirs {
             return false;
@@ -208,7 +208,7 @@ impl Sessions {
                 let vector = replica.durable_vector().clone();
                 (replica.digest(), vector, replica.shared_floor())
             };
-            // An error means that this node stops.
+            // An error means that this node is stopping.
             if let Ok((ours, vector, floor)) = self.replica.read(held).await
                 && ours.as_bytes() == theirs
             {
@@ -219,7 +219,8 @@ impl Sessions {
         true
     }
 
-    /// All that any other node was known to hold on its disk, since this agent started.
+    /// Returns the version vector of all changes known to be stored on another node, since this
+    /// agent started.
     pub fn seen_elsewhere(&self) -> Vector {
         self.receipts.seen_elsewhere()
     }

@@ -1,5 +1,4 @@
-//! Brings changes that are too large to be pushed to the other members, by a session with each of
-//! them.
+//! Distributes commits that are too large to push, through a sync session with each member.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,12 +10,11 @@ use super::members::Members;
 use super::sessions::Sessions;
 use super::tasks::Tasks;
 
-/// How many sessions run at once because a commit was too large to be pushed.
+/// Maximum number of concurrent sessions for large commits.
 const SESSIONS_MAX: usize = 8;
 
-/// Runs a session with each member that is reached, whenever a commit was too large to be pushed.
-/// One session runs with each member at a time, and one more follows where another such commit came
-/// meanwhile.
+/// Syncs with every reachable member after a commit that was too large to push. Each member has one
+/// session at a time, followed by another if a further large commit arrived meanwhile.
 pub(super) async fn spread_what_is_large(
     large: Arc<Notify>,
     members: Members,
@@ -24,8 +22,7 @@ pub(super) async fn spread_what_is_large(
     tasks: Tasks,
 ) {
     let room = Arc::new(Semaphore::new(SESSIONS_MAX));
-    // The members with whom a session is due or under way, and whether there was news since it
-    // began.
+    // The members with a pending or running session, and whether they need another one.
     let under_way: Arc<Due> = Arc::default();
     loop {
         large.notified().await;
@@ -37,7 +34,7 @@ pub(super) async fn spread_what_is_large(
             tasks.spawn(async move {
                 while is_due(&under_way, peer) {
                     let Ok(_place) = room.acquire().await else { return };
-                    // What a failed session did not bring is found by comparing digests.
+                    // The digest exchange repairs a failed session.
                     let _ = sessions.synchronise(peer).await;
                 }
             });
@@ -47,8 +44,8 @@ pub(super) async fn spread_what_is_large(
 
 type Due = Mutex<BTreeMap<NodeId, bool>>;
 
-/// Whether a session with a member is due; if so, it counts as begun. If not, the member is taken
-/// off the list, since no session with it is under way any more.
+/// Returns whether a member needs a session, and clears its flag. If it needs none, removes it from
+/// the map.
 fn is_due(due: &Due, peer: NodeId) -> bool {
     let mut due = locked(due);
     match due.get_mut(&peer) {

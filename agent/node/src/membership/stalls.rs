@@ -1,4 +1,4 @@
-//! Tells of members that are reached, but to which nothing large gets through.
+//! Reports members that are reachable, but only by small packets (MTU black holes).
 
 use peerage_mesh::{Mesh, PeerStatus, narrowness};
 use peerage_types::notice::{NoticeKind, State};
@@ -7,12 +7,12 @@ use peerage_types::time::HowLong;
 use super::members::Members;
 use crate::notices::Notices;
 
-/// What the operator can do about it.
+/// The hint for an MTU black hole.
 const SEE_TO_IT: &str = "see to the MTU of the way there: packets of 1,228 bytes must pass (IPv6: \
                          1,248)";
 
-/// For how long nothing large has got through to a member, and what to do; `None` where all gets
-/// through.
+/// Describes a peer's MTU black hole, with its duration and a hint. Returns `None` if there is
+/// none.
 pub fn stalled(peer: &PeerStatus) -> Option<String> {
     let lasts = HowLong(peer.stalled?);
     let width = of_width(peer);
@@ -22,13 +22,13 @@ pub fn stalled(peer: &PeerStatus) -> Option<String> {
     ))
 }
 
-/// What the kernel knows of the packet size on the way to a peer, in brackets.
+/// Formats the kernel's path MTU to a peer in parentheses, if it is too small.
 fn of_width(peer: &PeerStatus) -> String {
     let narrow = peer.path.address().and_then(narrowness);
     narrow.map(|narrow| format!(" ({narrow})")).unwrap_or_default()
 }
 
-/// Updates the notice that names the members to which nothing large gets through.
+/// Updates the notice that lists the members behind an MTU black hole.
 pub(super) fn review(members: &Members, mesh: &Mesh, notices: &Notices) {
     let roster = members.roster();
     let mut stalled: Vec<String> = mesh

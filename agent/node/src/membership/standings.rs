@@ -1,5 +1,5 @@
-//! Acts on changes of who is alive, and of how far behind this host is: tells of them, and lets the
-//! mesh close connections, open them, and look for other paths.
+//! Reacts to changes in member liveness and local health: publishes events, and has the mesh open
+//! or close connections and look for other paths.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +16,13 @@ use super::members::Members;
 use super::tasks::Tasks;
 use crate::feed::Happening;
 
-/// By how much one stall raises the local health multiplier.
+/// The increase in the local health multiplier caused by one stall.
 const OF_ONE_STALL: u32 = 2;
 
-/// Up to this many members, the log names each member that is heard of for the first time.
+/// Maximum cluster size at which the first contact with each member is logged at info level.
 const MET_TOLD_MAX: usize = 64;
 
-/// Tells of every change of who is alive, and acts on it.
+/// Publishes liveness changes and updates the mesh accordingly.
 pub(super) async fn follow_liveness(
     liveness: LivenessHandle,
     members: Members,
@@ -36,7 +36,7 @@ pub(super) async fn follow_liveness(
             Ok(event) => {
                 let roster = members.roster();
                 let happening = Happening::of_liveness(&event, &roster);
-                // After a start every member is heard of for the first time, however many there are.
+                // After startup, every member causes a first-contact event.
                 let is_news = event.why != Why::Met || roster.count() <= MET_TOLD_MAX;
                 match is_news {
                     true => info!("{}", happening.message),
@@ -56,7 +56,8 @@ pub(super) async fn follow_liveness(
     }
 }
 
-/// Gives up the connection with a member that is down, and connects with a kept member that is back.
+/// Abandons the connection to a member that is down, and reconnects to a returning member of the
+/// active view.
 fn follow_up(
     members: &Members,
     mesh: &Mesh,
@@ -71,7 +72,7 @@ fn follow_up(
             if !mesh.is_connected(node) && members.changing_kept().borrow().has(&node) {
                 let mesh = mesh.clone();
                 tasks.spawn(async move {
-                    // An error does no harm: whoever needs the connection dials again.
+                    // A failure is harmless: the next use dials again.
                     let _ = mesh.connect(node).await;
                 });
             }
@@ -80,8 +81,8 @@ fn follow_up(
     }
 }
 
-/// Tells the mesh how far behind this host is. A single stall does not count: it is no reason to
-/// look later for a path that broke.
+/// Passes the local health multiplier to the mesh. A single stall is ignored, since it should not
+/// delay failover.
 pub(super) async fn follow_health(mut health: watch::Receiver<u32>, mesh: Mesh) {
     loop {
         let multiplier = *health.borrow_and_update();
@@ -92,8 +93,8 @@ pub(super) async fn follow_health(mut health: watch::Receiver<u32>, mesh: Mesh) 
     }
 }
 
-/// Tells the mesh which members are heard through another member only: the direct path to them may
-/// be broken.
+/// Suggests relays to the mesh for members that respond only to indirect probes, since their direct
+/// path may be broken.
 pub(super) async fn follow_standings(mut standings: watch::Receiver<Standings>, mesh: Mesh) {
     let mut before = BTreeMap::new();
     loop {

@@ -1,7 +1,7 @@
-//! The start of a membership: each task is made of the handles that it uses.
+//! Starts a membership and wires up its tasks.
 //!
-//! It goes in two steps. [`Membership::start`] starts the parts that need no other node, so that
-//! the mesh's gate can judge the nodes that dial; [`Membership::open`] then lets the others in.
+//! There are two steps. [`Membership::start`] starts the local parts, so that the mesh's gate can
+//! authorize callers. [`Membership::open`] then starts communicating with the other members.
 
 use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
@@ -52,12 +52,12 @@ use crate::replica::receipts::Receipts;
 use crate::replica::sync::Pusher;
 use crate::replica::{Disk, ReplicaTask, Views};
 
-/// What [`Membership::open`] still needs.
+/// The state passed from [`Membership::start`] to [`Membership::open`].
 pub struct Opening {
     inbound: Inbound,
-    /// Where datagrams go on to the failure detector.
+    /// The failure detector's inbox.
     heard: mpsc::Sender<Heard>,
-    /// Where messages go on to the vitals.
+    /// The metadata task's inbox.
     received: mpsc::Sender<Received>,
     others: watch::Sender<BTreeSet<NodeId>>,
     addresses: watch::Receiver<Vec<Address>>,
@@ -69,8 +69,8 @@ pub struct Opening {
 }
 
 impl Membership {
-    /// Starts the parts that need no other node. Once the mesh's gate can see the membership,
-    /// [`Membership::open`] lets the others in.
+    /// Starts the parts that need no other node. Call [`Membership::open`] once the mesh's gate can
+    /// see the membership.
     pub async fn start<D: Disk>(parts: Parts<D>) -> (Arc<Self>, Opening) {
         let (me, datacenter) = (parts.key.node_id(), parts.replica.datacenter());
         let (own, hello) = (parts.vitals(), parts.hello());
@@ -163,7 +163,7 @@ impl Membership {
         (this, opening)
     }
 
-    /// Begins to talk with the others.
+    /// Starts the tasks that communicate with other members.
     pub fn open(&self, opening: Opening) {
         let Opening { inbound, others, time, clock, .. } = opening;
         let (members, mesh) = (|| self.members.clone(), || self.mesh.clone());
@@ -172,7 +172,7 @@ impl Membership {
         let (notices, chronicle) = (|| self.notices.clone(), || self.chronicle.clone());
         let (greeting, tasks) = (|| self.greeting.clone(), || self.tasks.clone());
 
-        // What arrives.
+        // Incoming traffic.
         self.tasks.spawn(carry_datagrams(inbound.datagrams, opening.heard));
         self.tasks.spawn(carry_messages(inbound.vitals, opening.received));
         self.tasks.spawn(take_frames(inbound.frames, members(), sessions(), mesh(), tasks()));
@@ -197,7 +197,7 @@ impl Membership {
         let timekeeper = Timekeeper::new(mesh(), others.subscribe(), clock, listeners, tasks());
         self.tasks.spawn(timekeeper.run(inbound.clocks));
 
-        // What changes.
+        // Reactions to state changes.
         let appeal = Appeal {
             members: members(),
             replica: replica(),
@@ -239,7 +239,7 @@ impl Membership {
         ));
         self.tasks.spawn(spread_what_is_large(opening.large, members(), sessions(), tasks()));
 
-        // What is told.
+        // Publishing and periodic work.
         self.tasks.spawn(tell_vitals(self.me, replica(), vitals(), liveness()));
         self.tasks.spawn(share_keys(members(), replica()));
         self.tasks.spawn(self.lagging.clone().follow(members(), replica(), vitals(), clock));
@@ -252,9 +252,8 @@ impl Membership {
     }
 }
 
-/// Runs the replica's task. If the task fails or panics, the node is told that its disk fails for
-/// good, and the agent stops: a bug in the rules must not leave an agent that looks alive and
-/// answers nothing.
+/// Runs the replica task. A failure or panic is reported as a permanent disk failure, which stops
+/// the agent: a bug in the core must not leave an agent that looks alive but never responds.
 async fn run_replica<D: Disk>(task: ReplicaTask<D, Commits>, ended: mpsc::Sender<End>) {
     let outcome = AssertUnwindSafe(task.run()).catch_unwind().await;
     let outcome = outcome.unwrap_or_else(|_| Err("the replica's task panicked".into()));

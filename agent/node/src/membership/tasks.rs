@@ -10,7 +10,7 @@ use tracing::warn;
 /// How long [`Tasks::stop`] waits for the tasks to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where the tasks of one membership are spawned.
+/// The cancellation scope for a membership's tasks.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Tasks {
     stop: CancellationToken,
@@ -18,9 +18,9 @@ pub(super) struct Tasks {
 }
 
 impl Tasks {
-    /// Runs a task for as long as the membership goes on.
+    /// Spawns a task that is cancelled when the membership ends.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // Each future that wraps the task would hold a copy of it.
+        // Boxed, because each wrapping future would otherwise embed a copy of it.
         self.tracker.spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
     }
 

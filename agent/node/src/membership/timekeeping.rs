@@ -1,10 +1,9 @@
-//! Compares this node's wall clock with those of its peers, tells how it stands, and keeps a node
-//! whose clock is far off from writing.
+//! Clock skew detection: compares this node's wall clock with its peers', and blocks writes if it
+//! is far off.
 //!
-//! Every hello carries a clock, and a few peers are asked for theirs every 100 s. When this
-//! host's clock is set, which the monotonic clock shows, all measurements are void and the peers
-//! are asked at once: so writes that were refused are possible again within a round trip after the
-//! clock was put right.
+//! Every hello carries a timestamp, and a few peers are queried every 100 s. If the local clock is
+//! stepped, as detected against the monotonic clock, all samples are discarded and peers are
+//! queried immediately. Writes therefore resume within a round trip of the clock being corrected.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,44 +28,44 @@ use super::vitals::VitalsHandle;
 use crate::notices::Notices;
 use crate::replica::ReplicaHandle;
 
-/// How often a few peers are asked for their clock.
+/// Interval for querying a few peers' clocks.
 const ASK_EVERY: Duration = Duration::from_secs(100);
 
-/// How many peers are asked each time, and how many when this host's clock was set.
+/// Number of peers queried per interval, and after a step of the local clock.
 const ASKED: usize = 3;
 const ASKED_WHEN_SET: usize = 5;
 
-/// How long a peer may take to answer; a slow answer tells little of the time.
+/// Timeout for a peer's response. A slow response would be imprecise anyway.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// How often this node looks whether its own clock was set, and the smallest step that counts.
+/// Interval for detecting steps of the local clock, and the smallest step detected.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const SET_BY_MS: u64 = 300;
 
-/// How many measurements may wait to be taken in; more are lost, and made again.
+/// Capacity of the sample queue. Dropped samples are taken again later.
 const MEASUREMENTS_MAX: usize = 64;
 
-/// What to do about a clock that is off.
+/// The hint for a wrong clock.
 pub const CLOCK_HINT: &str = "set the clock of this host: `timedatectl set-ntp true`, or \
                               `chronyc makestep`; nothing else needs to be done";
 
-/// How this node's clock stands.
+/// The state of this node's clock relative to its peers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ClockStanding {
-    /// Against its peers; `None` where none was measured.
+    /// The estimated offset. `None` without samples.
     pub estimate: Option<Estimate>,
-    /// Whether this node warns, or refuses writes, because of that.
+    /// Whether the offset causes a warning or blocks writes.
     pub level: Level,
 }
 
 impl ClockStanding {
-    /// How far the clock is off, where it is so far off that nothing is written by it.
+    /// Returns the offset if it is large enough to block writes.
     pub fn refused(&self) -> Option<ClockOff> {
         let estimate = self.estimate.filter(|_| self.level == Level::Refusing)?;
         Some(ClockOff { estimate })
     }
 
-    /// What the operator should know; `None` where all is well.
+    /// Returns a warning for the operator, or `None` if the clock is fine.
     pub fn warning(&self) -> Option<String> {
         let off = self.estimate.map(|estimate| ClockOff { estimate })?;
         match self.level {
@@ -80,19 +79,19 @@ impl ClockStanding {
     }
 }
 
-/// Some peers' clocks, as they were measured.
+/// A batch of clock samples.
 #[derive(Debug)]
 struct Measurements {
     /// How far each peer's clock is ahead of this node's.
     ahead_ms: Vec<(NodeId, i64)>,
-    /// How often this node's own clock had been set when the clocks were compared.
+    /// The number of local clock steps before these samples were taken.
     era: u64,
-    /// Whether these are all the answers to a question of this node, to be judged at once.
+    /// Whether these are all responses of a query round, to be evaluated together.
     is_round: bool,
 }
 
-/// What is told how this node's clock stands: the watchers of `standing`, the other members by the
-/// vitals, the replica, which writes by no clock that is far off, and the operator.
+/// The consumers of the clock status: local watchers, the node metadata, the replica (which blocks
+/// writes) and the notices.
 pub(super) struct Listeners {
     pub(super) standing: watch::Sender<ClockStanding>,
     pub(super) vitals: VitalsHandle,
@@ -101,7 +100,7 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    /// Tells all of them how the clock stands now.
+    /// Publishes the clock status to all consumers.
     fn tell(&self, now: ClockStanding) {
         self.standing.send_replace(now);
         self.vitals.tell(|own| {
@@ -114,14 +113,14 @@ impl Listeners {
     }
 }
 
-/// The task that compares the clocks, with all it needs.
+/// The task that monitors clock skew.
 pub(super) struct Timekeeper {
     mesh: Mesh,
     members: watch::Receiver<BTreeSet<NodeId>>,
     clock: Clock,
     skew: Skew,
     era: u64,
-    /// The peers whose messages did not tell their clocks for sure. Bounded by the roster.
+    /// The peers without a reliable sample. Bounded by the roster.
     unsure: BTreeSet<NodeId>,
     listeners: Listeners,
     tasks: Tasks,
@@ -130,7 +129,7 @@ pub(super) struct Timekeeper {
 }
 
 impl Timekeeper {
-    /// A timekeeper that compares `clock` with those of the other `members`.
+    /// Creates a monitor that compares `clock` with those of the other `members`.
     pub(super) fn new(
         mesh: Mesh,
         members: watch::Receiver<BTreeSet<NodeId>>,
@@ -143,7 +142,7 @@ impl Timekeeper {
         Self { mesh, members, clock, skew, era, unsure, listeners, tasks, measured, measurements }
     }
 
-    /// Keeps time, and answers peers that ask for this node's clock, until the membership ends.
+    /// Monitors the skew and serves clock queries until the membership ends.
     pub(super) async fn run(mut self, questions: Lent<Session>) {
         let mut questions = questions.lock().await;
         let mut events = self.mesh.events();
@@ -198,8 +197,8 @@ impl Timekeeper {
                         let asked = peers.sample(&mut rand::rng(), if was_set { ASKED_WHEN_SET } else { ASKED });
                         self.ask(asked.map(|status| status.peer).collect());
                     }
-                    // Measurements from questions of peers come in one by one, so they are judged
-                    // once per tick, or when the unsure peers have answered.
+                    // Samples from peers' queries arrive one at a time, so evaluate them once per
+                    // tick, or when the unsure peers have responded.
                     match std::mem::take(&mut self.unsure) {
                         unsure if unsure.is_empty() => self.judge(),
                         unsure => self.ask(unsure.into_iter().collect()),
@@ -209,9 +208,9 @@ impl Timekeeper {
         }
     }
 
-    /// Takes in the peer's clock as its hello or its question told it. Where that message waited, the
-    /// peer is asked instead. Where it may have waited, the peer is asked within a second, so that many
-    /// questions of one peer cause only one.
+    /// Records a clock offset from a peer's hello or query. If the message was delayed, queries the
+    /// peer instead. If it may have been delayed, defers the query to the next tick, so that many
+    /// messages cause only one query.
     fn learn(&mut self, peer: NodeId, ahead_ms: Option<i64>) {
         match ahead_ms {
             Some(ahead_ms) if may_have_waited(ahead_ms) => _ = self.unsure.insert(peer),
@@ -224,11 +223,11 @@ impl Timekeeper {
         self.skew.measured(peer, ahead_ms, self.clock.now().mono);
     }
 
-    /// Tells what follows from the measurements, where that has changed.
+    /// Evaluates the samples and publishes the status if it has changed.
     fn judge(&mut self) {
         let level = self.skew.judge(&self.members.borrow(), self.clock.now().mono);
         let before = *self.listeners.standing.borrow();
-        // While there is no new estimate, the one that led to the level stands.
+        // Without a new estimate, keep the one that caused the current level.
         let stale = before.estimate.filter(|_| level != Level::Good);
         let now = ClockStanding { estimate: self.skew.estimate().or(stale), level };
         if now != before {
@@ -236,7 +235,7 @@ impl Timekeeper {
         }
     }
 
-    /// Asks these peers for their clocks, each once.
+    /// Queries each of these peers for its clock, in the background.
     fn ask(&self, asked: Vec<NodeId>) {
         let (mesh, clock) = (self.mesh.clone(), self.clock);
         let (measured, era) = (self.measured.clone(), self.era);
@@ -247,13 +246,12 @@ impl Timekeeper {
             });
             let answers = futures_util::future::join_all(asking).await;
             let ahead_ms = answers.into_iter().flatten().collect();
-            // If the queue is full, these answers are lost, and the next round brings new ones.
+            // If the queue is full, these samples are dropped and the next round takes new ones.
             let _ = measured.try_send(Measurements { ahead_ms, era, is_round: true });
         });
     }
 
-    /// Answers a peer that asks for this node's clock, and measures the peer's clock by its
-    /// question.
+    /// Responds to a clock query, and takes a sample from the query's timestamp.
     fn answer(&self, question: Session) {
         let Session { from, mut send, mut recv } = question;
         let way = self.mesh.peer(from).map_or(Duration::ZERO, |peer| peer.rtt / 2);
@@ -265,7 +263,7 @@ impl Timekeeper {
                 let now = clock.now();
                 let answer = ClockReading { wall_ms: now.wall_ms };
                 write_answer(&mut send, kind, &answer.encode()).await?;
-                // An empty question carries no clock: it only asks whether this node is alive.
+                // An empty query has no timestamp and is only a liveness probe.
                 let theirs = question.and_then(|q| ClockReading::decode(&q).ok());
                 Ok::<_, mesh::FrameError>(
                     theirs.map(|t| ahead_ms(answer, t.wall_ms, way).saturating_neg()),
@@ -283,7 +281,7 @@ impl Timekeeper {
     }
 }
 
-/// How far the clock of a peer is ahead; `None` where it does not tell.
+/// Returns how far a peer's clock is ahead, or `None` if it does not respond.
 async fn look_at(mesh: &Mesh, peer: NodeId, clock: Clock) -> Option<i64> {
     let asked = clock.now();
     let question = ClockReading { wall_ms: asked.wall_ms }.encode();
@@ -293,18 +291,18 @@ async fn look_at(mesh: &Mesh, peer: NodeId, clock: Clock) -> Option<i64> {
     Some(ahead_ms(theirs, asked.wall_ms, took / 2))
 }
 
-/// How far a clock that was read `later` than ours is ahead of it.
+/// Returns how far `theirs` is ahead of our clock, given that it was read `later`.
 fn ahead_ms(theirs: ClockReading, ours_ms: u64, later: Duration) -> i64 {
     let ahead = i128::from(theirs.wall_ms) - i128::from(ours_ms) - later.as_millis() as i128;
     ahead.clamp(i64::MIN.into(), i64::MAX.into()) as i64
 }
 
-/// What the wall clock shows beyond the monotonic one: it changes when the clock is set.
+/// Returns the wall clock minus the monotonic clock, which changes when the clock is stepped.
 fn offset_ms(now: Now) -> i64 {
     now.wall_ms as i64 - now.mono.as_millis() as i64
 }
 
-/// A member's clock in words; `None` where it is near enough.
+/// Returns a warning about a member's clock offset, or `None` if it is small enough.
 pub fn member_warning(ahead_ms: i64) -> Option<String> {
     let is_off = ahead_ms.unsigned_abs() >= peerage_types::skew::WARN_AT.as_millis() as u64;
     is_off.then(|| format!("its clock is {} the others'; set it there (NTP)", Off(ahead_ms)))

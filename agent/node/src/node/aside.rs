@@ -1,5 +1,5 @@
-//! Stepping out of a Data Center: one commit makes the node standalone, and what it had there is
-//! put aside after that.
+//! Ends a membership on disk: one commit makes the node standalone, and its cluster data is
+//! archived afterwards.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,17 +15,17 @@ use crate::admission::past::Past;
 use crate::membership::End;
 use crate::replica::ReplicaHandle;
 
-/// What a task must know that founds, joins, leaves or puts this node aside.
+/// The state guarded by the transition lock.
 #[derive(Debug, Default)]
 pub(super) struct Turn {
-    /// Why the last membership ended, as long as the store still holds what the node had in it,
-    /// because that could not be put aside. No other membership begins before that is done.
+    /// Why the last membership ended, while its data has not been archived yet. No new membership
+    /// can start until it has.
     pub(super) left_over: Option<&'static str>,
 }
 
 impl Node {
-    /// What this node will tell peers that still take it for a member of the Data Center that it is
-    /// about to leave.
+    /// Builds the record of the ending membership, for peers that still consider this node a
+    /// member.
     pub(super) async fn past_of(
         &self,
         replica: &ReplicaHandle,
@@ -41,7 +41,7 @@ impl Node {
         })
     }
 
-    /// Becomes standalone; what the replica held is put aside.
+    /// Makes the node standalone and archives the replica. Returns the archive's path.
     pub(super) async fn step_out(
         &self,
         turn: &mut Turn,
@@ -55,8 +55,8 @@ impl Node {
             Write::Meta { name: META_PAST, value: past.encode() },
         ];
         if let Err(error) = self.parts.store.commit(writes).await {
-            // The tasks of the membership have ended, and the membership cannot be ended on disk:
-            // only a new start of the agent helps.
+            // The membership's tasks have stopped, but its end cannot be stored, so the agent must
+            // restart.
             let _ = self.ended.try_send(End::Disk(error.to_string().into()));
             return Err(error.into());
         }
@@ -67,7 +67,7 @@ impl Node {
         self.put_aside(turn, reason).await
     }
 
-    /// Puts aside what the last membership left in the store, and tells where.
+    /// Archives the data of the last membership and returns the archive's path.
     pub(super) async fn put_aside(
         &self,
         turn: &mut Turn,
@@ -82,7 +82,7 @@ impl Node {
         Ok(backup)
     }
 
-    /// Makes room in the store for another membership.
+    /// Retries a failed archive step, so that the store is free for a new membership.
     pub(super) async fn make_room(&self, turn: &mut Turn) -> Result<(), NodeError> {
         match turn.left_over {
             Some(reason) => self.put_aside(turn, reason).await.map(drop),

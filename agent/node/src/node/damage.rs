@@ -1,6 +1,6 @@
-//! Tests of every kind of damage, at every file and every record: a start heals it, or stops with
-//! words after which the host is whole again. No start may panic, lose data silently, or change who
-//! the node is.
+//! Corruption tests for every file and journal record. Startup must either repair the damage or
+//! fail with instructions that recover the host. It must never panic, lose data silently or change
+//! the node's identity.
 
 use std::fs;
 use std::ops::Range;
@@ -32,27 +32,27 @@ use crate::admission::past::Past;
 const SOUTH: DataCenterId = DataCenterId([0x53; 16]);
 const WALL_MS: u64 = 1_790_000_000_000;
 
-/// How the node whose disk is damaged stands in its Data Center.
+/// The membership state of the node under test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Standing {
     Member,
-    /// A member that keeps apart, because another host has its key.
+    /// A member that is inactive because another host has its key.
     Twin,
     Left,
 }
 
 const STANDINGS: [Standing; 3] = [Standing::Member, Standing::Twin, Standing::Left];
 
-/// The data folder of a member, or of a node that left, which has stopped or was killed.
+/// The data directory of a stopped or killed node.
 struct Lab {
     dir: tempfile::TempDir,
     standing: Standing,
     node: NodeId,
     /// The other member.
     peer: Replica,
-    /// How many changes in the folder count.
+    /// The number of live changes in the directory.
     changes: usize,
-    /// Whether the damaged journal still says by the name of a record that the node keeps apart.
+    /// Whether the key of the duplicate-identity record is still readable in the damaged journal.
     stays_apart: bool,
 }
 
@@ -160,7 +160,8 @@ impl Lab {
         fs::read(self.file(name)).unwrap()
     }
 
-    /// Starts on the damaged folder, and checks every promise. Tells whether it came up.
+    /// Starts on the damaged directory and checks all invariants. Returns whether startup
+    /// succeeded.
     fn survives(&self, what: &str) -> bool {
         let damaged = fs::read(self.file("journal")).ok();
         let (mut home, told) = match start(self.dir.path()) {
@@ -176,7 +177,7 @@ impl Lab {
         if self.standing != Standing::Left {
             self.heals(&mut home, what);
         }
-        // A second start tells nothing of damage that the first one dealt with.
+        // A second start must not report damage that the first one repaired.
         block(home.store.close());
         end(home);
         let (home, again) = start(self.dir.path()).unwrap_or_else(|e| panic!("{what}: {e}"));
@@ -212,7 +213,8 @@ impl Lab {
         assert_eq!(boot.map(u64::from_be_bytes), Some(7), "{what}");
     }
 
-    /// The other member brings back what is lost here, and loses nothing itself.
+    /// Asserts that a sync with the other member restores the lost changes, and that the other
+    /// member loses nothing.
     fn heals(&self, home: &mut Home, what: &str) {
         let seen = Vector::from(home.image.seen.clone());
         let changes = home.image.changes.iter();
@@ -241,8 +243,8 @@ impl Lab {
         assert!(Roster::of(&own).is_current(&self.node), "{what}");
     }
 
-    /// The error says what is the matter and what to do. After that is done, the host is a new
-    /// node, and all that was there is kept.
+    /// Asserts that the error explains the recovery, and that following it gives a new node with
+    /// the old data archived.
     fn is_whole_after_the_words(&self, error: &StoreError, damaged: Option<Vec<u8>>, what: &str) {
         assert!(error.needs_somebody(), "{what}: {error}");
         let words = error.to_string();
@@ -267,7 +269,7 @@ fn twin() -> Notice {
 }
 
 fn open(dir: &Path) -> Result<Home, StoreError> {
-    // The former owner of the folder may still be letting go of it.
+    // The previous owner may still be releasing the directory lock.
     let bound = Instant::now() + Duration::from_secs(20);
     let folder = loop {
         match Folder::open(dir) {
@@ -278,7 +280,7 @@ fn open(dir: &Path) -> Result<Home, StoreError> {
     Home::open(Arc::new(folder))
 }
 
-/// What the agent does at its start, as far as the disk goes.
+/// Runs the storage part of agent startup.
 fn start(dir: &Path) -> Result<(Home, Vec<String>), StoreError> {
     let mut home = open(dir)?;
     match block(mend(&mut home, Some(name("pve-1")), now())) {
@@ -342,11 +344,11 @@ fn copy_of(replica: &Replica) -> Replica {
     Replica::load(replica.datacenter(), key, Limits::default(), changes, vector, floor, now())
 }
 
-// ---- Damage.
+// Kinds of damage.
 
 type Damage = (&'static str, fn(&mut Vec<u8>, &Placed));
 
-/// What a disk does to a record.
+/// The kinds of corruption applied to each record.
 const DAMAGES: [Damage; 14] = [
     ("a bit of its length", |bytes, placed| flip(bytes, placed.at[0] + 3)),
     ("a high bit of its length", |bytes, placed| flip(bytes, placed.at[0])),
@@ -371,8 +373,8 @@ fn flip(bytes: &mut [u8], at: usize) {
     bytes[at] ^= 1;
 }
 
-/// Found once: one flipped bit in the record `datacenter` took the node out of its Data Center,
-/// unasked.
+/// Applies every kind of damage to every record. For example, a flipped bit in the `datacenter`
+/// record must not take the node out of its cluster.
 fn every_damage_at_every_record(standing: Standing) {
     for is_closed in [true, false] {
         let whole = Lab::new(standing, is_closed);
@@ -401,9 +403,9 @@ fn every_damage_at_every_record(standing: Standing) {
     }
 }
 
-/// Whether a damaged journal still says by the name of a record that the node keeps apart. If the
-/// head of a record is unreadable, nobody knows what the record was about; and damage at the end
-/// may be a torn commit. In these cases the other members find the copy out once more.
+/// Whether the duplicate-identity record is still identifiable in a damaged journal. It is not if
+/// its header is unreadable, or if the damage is at the end and may be a torn commit. The other
+/// members then detect the clone again.
 fn names_twin(damaged: &[u8], whole: &[u8], records: &[Placed]) -> bool {
     let twin = records.iter().find(|placed| placed.about == format!("Meta({META_TWIN:?})"));
     twin.is_some_and(|Placed { at, .. }| {
@@ -427,8 +429,8 @@ fn every_damage_at_every_record_of_one_that_left_keeps_it_out_or_is_told_with_wh
     every_damage_at_every_record(Standing::Left);
 }
 
-/// Found once: with `node.key` lost, or one bit of it flipped, the host took another identity, and
-/// acknowledged writes that no other node accepted.
+/// A lost or corrupt `node.key` must not give the host a new identity, with which it would
+/// acknowledge writes that no other node accepts.
 #[test]
 fn every_damage_at_every_file_is_healed_or_told_by_the_files_name() {
     let other = Lab::new(Standing::Member, true);
@@ -496,7 +498,7 @@ fn copy_all(from: &Path, to: &Path) {
     }
 }
 
-/// The error names what is missing, whose folder it is, and the way out.
+/// The error names the missing file, the directory's owner and the remedy.
 #[test]
 fn a_journal_without_its_key_says_whose_it_is() {
     for with_about in [true, false] {
@@ -526,22 +528,22 @@ fn a_new_folder_whose_first_commit_was_cut_is_told_from_a_journal_that_lost_near
     fs::write(lab.file("journal"), &journal[..first[1]]).unwrap();
     let words = start(lab.dir.path()).unwrap_err().to_string();
     assert!(words.contains("lost") && words.contains("North"), "{words}");
-    // Without the label nothing says that there ever was more.
+    // Without the label there is no evidence that the journal was ever longer.
     fs::remove_file(lab.file("node.about")).unwrap();
     let (home, told) = start(lab.dir.path()).unwrap();
     assert!(home.image.meta.is_empty() && told.is_empty() && home.key.node_id() == lab.node);
     end(home);
 }
 
-/// After a crash anywhere in the making of a folder, or of a new identity, the folder has either
-/// the old key or the new one.
+/// After a crash while creating a directory or a new identity, the directory has either the old key
+/// or the new one.
 #[test]
 fn a_change_of_the_key_that_was_cut_off_is_finished_or_was_never_begun() {
     let lab = Lab::new(Standing::Left, true);
     let key = lab.read("node.key");
     let renewed = block(reset_stopped(lab.dir.path())).unwrap();
     let new_key = lab.read("node.key");
-    // The journal is the new node's already, and the key is not in its place yet.
+    // The journal already belongs to the new identity, but the key has not been renamed yet.
     fs::write(lab.file("node.key"), &key).unwrap();
     fs::write(lab.file("node.key.new"), &new_key).unwrap();
     let (home, _) = start(lab.dir.path()).unwrap();
@@ -556,7 +558,7 @@ fn a_change_of_the_key_that_was_cut_off_is_finished_or_was_never_begun() {
     end(home);
 }
 
-/// A single node has no other member that could bring a lost change back.
+/// A single node has no other member from which to recover a lost change.
 #[test]
 fn one_that_is_alone_says_again_what_only_it_had_said() {
     let dir = tempfile::tempdir().unwrap();

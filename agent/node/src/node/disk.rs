@@ -1,5 +1,4 @@
-//! What the node keeps in its store: its own values, each under a name, and the replica of one Data
-//! Center.
+//! The node's use of its store: named metadata values and the replica of one cluster.
 
 use std::panic::resume_unwind;
 use std::sync::Arc;
@@ -15,21 +14,22 @@ use tracing::error;
 use super::Node;
 use crate::replica::Disk;
 
-/// The names under which the store keeps this node's own values.
+/// Store metadata keys.
 pub(super) const META_DATACENTER: &str = "datacenter";
 pub(super) const META_NOTICE: &str = "notice";
 pub(super) const META_TWIN: &str = "twin";
 pub(super) const META_PAST: &str = "past";
 
-/// The name under which the store keeps who made this host this node again out of a backup, in words, until
-/// that was told.
+/// Metadata key for the message about who restored this node's identity from a backup. Kept until
+/// it has been reported.
 pub(super) const META_RESTORED: &str = "restored";
 
-/// From how many changes on a second thread reads half of them. It reads no more than half: each thread allocates
-/// from an arena of its own, and only the first thread can use the memory again that the image gives back.
+/// Number of changes from which a second thread decodes half of them. It takes no more than half,
+/// because each thread allocates from its own arena and only the first can reuse the memory that
+/// the image frees.
 const SHARED_FROM: usize = 1024;
 
-/// The store as the disk of one replica.
+/// Adapts the store to the replica's [`Disk`] trait.
 #[derive(Clone)]
 pub(super) struct StoreDisk {
     pub(super) store: Store,
@@ -67,17 +67,17 @@ impl Node {
         self.parts.store.size_bytes()
     }
 
-    /// Rewrites the journal without the records that no longer count.
+    /// Rewrites the journal without obsolete records.
     ///
     /// # Errors
-    /// [`StoreError`]; what was committed stays as it was.
+    /// [`StoreError`]; committed data is unaffected.
     pub async fn compact_journal(&self) -> Result<(), StoreError> {
         self.parts.store.compact().await
     }
 }
 
-/// The replica that an image holds. A change that cannot be read is left out; the other members
-/// bring it back.
+/// Loads the replica from an image. Undecodable changes are skipped, and are recovered from other
+/// members later.
 pub(super) fn loaded(datacenter: DataCenterId, disk: StoreDisk, image: Image) -> Replica {
     let now = disk.clock.now();
     let (seen, floor) = (Vector::from(image.seen), image.floor);

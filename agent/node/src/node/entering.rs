@@ -1,4 +1,4 @@
-//! Becoming a member: of a Data Center that this node founds, or of one that it joins.
+//! Creating or joining a cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,26 +22,26 @@ use crate::admission::steps::Steps;
 use crate::membership::Membership;
 use crate::replica::{Edits, WriteFailure, incarnation};
 
-/// How long finding out whether this node would be let in may take.
+/// Timeout for a dry run of a join.
 const CHECKED_WITHIN: Duration = Duration::from_secs(8);
 
-/// What a node asks for that wants to know whether it would be let in.
+/// The parameters for a dry run of a join.
 #[derive(Debug, Clone, Default)]
 pub struct CheckJoin {
     /// The Join Information.
     pub token: String,
-    /// The password, where that has no secret.
+    /// The password, if the Join Information has no embedded secret.
     pub password: Option<String>,
-    /// The name; none for the one that the node has.
+    /// The node name, or `None` for the default.
     pub name: Option<String>,
     /// Whether it takes the name over from a member that is down.
     pub replace: bool,
-    /// Where the node would be reached; where there are none, at its own links.
+    /// The addresses to advertise. If empty, the node's own links are used.
     pub addresses: Vec<Address>,
 }
 
 impl Node {
-    /// Founds a Data Center.
+    /// Creates a cluster.
     ///
     /// # Errors
     /// [`NodeError`].
@@ -49,7 +49,7 @@ impl Node {
         self.create_with(name, actor, Edits::new()).await
     }
 
-    /// Founds a Data Center whose first commit also has these edits.
+    /// Creates a cluster with additional edits in its first commit.
     ///
     /// # Errors
     /// [`NodeError`].
@@ -79,9 +79,8 @@ impl Node {
         self.membership().ok_or(NodeError::Standalone)
     }
 
-    /// Joins the Data Center that Join Information is for; returns which seed let this node in.
-    /// With `replace` this node takes its name over from a member that is down, and that member is
-    /// removed.
+    /// Joins a cluster with Join Information. Also returns the name of the admitting seed. With
+    /// `replace`, this node takes over the name of a member that is down, which is removed.
     ///
     /// # Errors
     /// [`NodeError`].
@@ -100,7 +99,7 @@ impl Node {
         let _entering = Entering::begin(&self.parts.entering);
         let _way = self.steps.begin();
         let dialler = JoinDialler(self.parts.mesh.clone());
-        // Seeds may be slow, and an agent that is told to stop does not wait for them.
+        // Seeds may be slow, so a shutdown cancels the join.
         let joining = joiner.join(&information, &secret, &dialler);
         let admission = self.stopping.run_until_cancelled(joining).await;
         let admission = admission.ok_or(WriteFailure::Stopping)??;
@@ -111,13 +110,13 @@ impl Node {
         Ok((membership, admission.seed))
     }
 
-    /// Finds out whether this node would be let into the Data Center that Join Information is for, as
-    /// [`join`](Self::join) would ask; returns which seed would let it in.
+    /// Performs a dry run of [`join`](Self::join). Returns the name of the seed that would admit
+    /// this node.
     ///
     /// # Errors
     /// [`NodeError`].
     pub async fn check_join(&self, asked: &CheckJoin) -> Result<String, NodeError> {
-        // Whoever founds or joins meanwhile does not wait for this.
+        // Fail instead of queueing behind another transition.
         let _turn = self.turning.try_lock().map_err(|_| NodeError::Turning)?;
         self.check_standalone()?;
         let (information, secret) = opened(&asked.token, asked.password.as_deref())?;
@@ -125,7 +124,7 @@ impl Node {
         if !asked.addresses.is_empty() {
             joiner.addresses.clone_from(&asked.addresses);
         }
-        // The seed dials back, and the gate lets it in only while this node is on its way.
+        // The gate accepts the seed's dial-back only while this node is joining.
         let _entering = Entering::begin(&self.parts.entering);
         let dialler = JoinDialler(self.parts.mesh.clone());
         let checking = timeout(CHECKED_WITHIN, joiner.check(&information, &secret, &dialler));
@@ -135,12 +134,12 @@ impl Node {
         Ok(seed.map_err(silent)??)
     }
 
-    /// How far this node has come, while it joins.
+    /// Returns the progress of a running join.
     pub fn steps(&self) -> &Steps {
         &self.steps
     }
 
-    /// This node as it asks to be let in.
+    /// Builds the [`Joiner`] for this node.
     fn joiner(&self, name: Option<&str>, replace: bool) -> Result<Joiner, NodeError> {
         let name = match name {
             Some(name) => name.parse::<NodeName>()?,
@@ -172,7 +171,7 @@ impl Node {
         }
     }
 
-    /// Becomes a member, with a replica that is not on disk yet.
+    /// Commits a new replica and starts the membership.
     pub(super) async fn enter(
         &self,
         mut replica: Replica,
@@ -197,7 +196,7 @@ impl Node {
     }
 }
 
-/// Reads Join Information, and finds its secret.
+/// Parses Join Information, and obtains and checks its secret.
 fn opened(token: &str, password: Option<&str>) -> Result<(JoinInformation, Secret), NodeError> {
     let information = JoinInformation::parse(token)?;
     let secret = match (&information.secret, password) {
@@ -211,12 +210,12 @@ fn opened(token: &str, password: Option<&str>) -> Result<(JoinInformation, Secre
     Ok((information, secret))
 }
 
-/// The error that a member gets when it tries to found or join a Data Center.
+/// Returns the error for a member that tries to create or join a cluster.
 pub(super) fn already_member(roster: &Roster, datacenter: DataCenterId) -> NodeError {
     NodeError::AlreadyMember { name: roster.datacenter_name.clone(), id: datacenter }
 }
 
-/// Tells the mesh's gate that the node is becoming a member, for as long as this value lives.
+/// Signals to the mesh's gate that the node is joining, until dropped.
 struct Entering<'a>(&'a watch::Sender<bool>);
 
 impl<'a> Entering<'a> {
@@ -232,7 +231,7 @@ impl Drop for Entering<'_> {
     }
 }
 
-/// Dials seeds by the mesh.
+/// Dials seeds through the mesh.
 struct JoinDialler(Mesh);
 
 impl Dialler for JoinDialler {

@@ -1,4 +1,4 @@
-//! Why a node did not go from standalone to member, or back.
+//! Errors of the transitions between standalone and member.
 
 use peerage_cluster::departure::Loss;
 use peerage_cluster::invitation::TokenError;
@@ -11,11 +11,11 @@ use crate::admission::join::JoinError;
 use crate::backup::BackupError;
 use crate::replica::WriteFailure;
 
-/// Why the node did not change sides. It is as it was before, except after [`Self::PutAside`]: then
-/// it is standalone.
+/// Why a transition failed. The node is unchanged, except after [`Self::PutAside`], when it is
+/// standalone.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// It belongs to a Data Center already.
+    /// The node is already in a cluster.
     #[error("this node is already a member of {name} ({id})", id = .id.short())]
     AlreadyMember {
         /// The Data Center's name.
@@ -23,58 +23,58 @@ pub enum NodeError {
         /// Its id.
         id: DataCenterId,
     },
-    /// The node is just founding, joining or leaving.
+    /// Another transition is in progress.
     #[error("this node is just founding, joining or leaving")]
     Turning,
-    /// Another host with this node's key is alive, and belongs there.
+    /// Another host with this node's key is the active member.
     #[error("{0}")]
     Twin(String),
-    /// The node belongs to a Data Center: with a new key it would be another node there, without a
-    /// word to the others.
+    /// The node is still a member. With a new key it would silently become an unknown node to the
+    /// others.
     #[error("this node is a member of {name}: with another identity it would be a stranger there")]
     StillMember {
         /// The Data Center's name.
         name: String,
     },
-    /// No other member is known to hold what this node holds.
+    /// No other member is known to have all of this node's changes.
     #[error("{0}")]
     Loss(Loss),
-    /// The part of a backup does not fit behind those that came before.
+    /// An uploaded backup chunk does not continue at the expected offset.
     #[error("this part of the backup begins at byte {at}, and {there} bytes are here")]
     OtherPart {
-        /// Where it begins.
+        /// The chunk's offset.
         at: u64,
-        /// How many bytes came before.
+        /// The number of bytes received so far.
         there: u64,
     },
-    /// The backup is of no use.
+    /// The backup is unusable.
     #[error(transparent)]
     Backup(#[from] BackupError),
     /// The backup does not hold the key of the node that made it.
     #[error("this backup has no private keys, so no host can become its node by it")]
     NoIdentity,
-    /// The node's key is not in a data folder.
+    /// The node's key is not stored in a data directory.
     #[error("this agent keeps its key nowhere")]
     NoKeyPlace,
     /// The node belongs to no Data Center.
     #[error("this node is in no Data Center")]
     Standalone,
-    /// The text cannot be a name.
+    /// The name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// Its host has a name that a node cannot have, and nobody gave the node another.
+    /// The host name is not a valid node name, and no other name was given.
     #[error("this node has no name yet: by the name of its host, {0}")]
     Nameless(NameError),
-    /// The text is not Join Information, or the password is not the one that belongs to it.
+    /// The Join Information is invalid, or the password is wrong.
     #[error(transparent)]
     Token(#[from] TokenError),
     /// The Join Information has no secret, and no password was given.
     #[error("this Join Information was made without its secret")]
     PasswordNeeded,
-    /// The seeds did not let it in.
+    /// No seed admitted the node.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// The node met none of the members that it was to meet.
+    /// The node could not reconnect to any of the seeds.
     #[error(transparent)]
     Meet(#[from] MeetError),
     /// A write was refused.
@@ -83,18 +83,18 @@ pub enum NodeError {
     /// The disk failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The node is out of its last Data Center, and what it had there is still in its store.
+    /// The node has left its cluster, but its data could not be archived.
     #[error(
         "this node is standalone now, but what it had in its last Data Center could not be put \
          aside yet: {0}"
     )]
     PutAside(#[source] StoreError),
-    /// What was to be written does not fit.
+    /// The write violates a limit or rule.
     #[error(transparent)]
     Rule(#[from] WriteError),
 }
 
-/// Why this node met none of the seeds. The node is as it was.
+/// Why this node could not reconnect to any seed. The node is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum MeetError {
     /// The Join Information names only the node itself.
@@ -108,7 +108,7 @@ pub enum MeetError {
     Refused {
         /// The seed's name, or its id where this node knows no name.
         by: String,
-        /// What it said.
+        /// The seed's reason.
         cause: String,
     },
 }

@@ -1,5 +1,5 @@
-//! Leaving a Data Center in good order: the node checks that another member holds what it holds,
-//! tells the others, and puts aside what it had.
+//! Graceful leave: the node checks that another member has all its changes, notifies the others,
+//! and archives its data.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,37 +20,36 @@ use super::{Node, NodeError, Notice};
 use crate::membership::{Members, Sessions};
 use crate::replica::ReplicaHandle;
 
-/// How long a node that leaves waits for the members that are alive to confirm that they heard.
+/// Timeout for the live members to acknowledge the leave.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the members that are reached may take, all together, until one of them confirms that it
-/// holds what this node holds.
+/// Timeout for any member to confirm that it has all of this node's changes.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(10);
 
-/// How many members are asked at once: a member that hangs takes one place.
+/// Maximum number of concurrent sessions. A hanging member occupies one slot.
 const ASKED_AT_ONCE: usize = 4;
 
-/// How a node left.
+/// The result of leaving a cluster.
 #[derive(Debug, Clone)]
 pub struct Farewell {
     /// The Data Center's name.
     pub datacenter_name: String,
     /// Its id.
     pub datacenter: DataCenterId,
-    /// The names of the members that confirmed that they heard.
+    /// The names of the members that acknowledged the leave.
     pub told: Vec<String>,
-    /// Where what the node had is kept.
+    /// The path of the archived data.
     pub backup: PathBuf,
-    /// What the operator has to do where there were other members, and none confirmed.
+    /// Instructions for the operator if there were other members and none acknowledged.
     pub unheard: Option<Notice>,
 }
 
 impl Node {
-    /// Leaves the Data Center: tells the others, puts aside what the node had, and makes it
-    /// standalone. Without `force`, another member has to hold all that this node holds.
+    /// Leaves the cluster: notifies the others, archives the data and makes the node standalone.
+    /// Without `force`, another member must have all of this node's changes.
     ///
     /// # Errors
-    /// [`NodeError`]; after [`NodeError::Loss`] it is a member as before.
+    /// [`NodeError`]; after [`NodeError::Loss`] the node is still a member.
     pub async fn leave(&self, actor: Actor, force: bool) -> Result<Farewell, NodeError> {
         let mut turn = self.turning.lock().await;
         if let Some(notice) = &*self.twin.borrow() {
@@ -60,8 +59,7 @@ impl Node {
         // From here on this node acknowledges no write, since the write might be lost with the
         // node.
         let _closed = membership.replica.close();
-        // Writes that were decided before are on disk once this returns, so the sessions below
-        // confirm them, too.
+        // Barrier: earlier writes are on disk after this, so the sessions below include them.
         membership.replica.read(|_| ()).await?;
         if !force
             && let Some(loss) =
@@ -93,8 +91,8 @@ impl Node {
         self.parts.mesh.disconnect_all(CloseCode::Leaving, "the node leaves the Data Center");
         let is_heard = !told.is_empty() || roster.others(me).next().is_none();
         let unheard = (!is_heard).then(|| nobody_heard(&roster.name_of(&me)));
-        // Kept over restarts, so that Join Information that stays in the configuration does not
-        // bring the node back against the operator's word.
+        // Persisted, so that Join Information left in the configuration does not rejoin the node
+        // automatically.
         let notice = Notice {
             message: format!(
                 "{who} took this node out of {datacenter} at {}{}",
@@ -120,10 +118,9 @@ impl Node {
     }
 }
 
-/// What would be lost if the node left now. A member holds what this one holds once a session with
-/// it has come to its end: the two have given each other what was missing, and have it on disk. A
-/// member that is about to leave runs no session, so two that leave at once do not count on each
-/// other.
+/// Returns what would be lost if the node left now. A completed session proves that a member has
+/// stored all of this node's changes. A leaving member runs no sessions, so two nodes that leave at
+/// once cannot rely on each other.
 async fn loss(
     members: &Members,
     sessions: &Sessions,
@@ -141,7 +138,7 @@ async fn loss(
     Ok(loss?)
 }
 
-/// What to do where no other member has heard that this node leaves.
+/// Returns the notice for a leave that no member acknowledged.
 fn nobody_heard(name: &str) -> Notice {
     Notice {
         message: "no other member confirmed that it heard, so they show this node as down".into(),

@@ -1,9 +1,9 @@
-//! Meeting members by Join Information, where neither side can find the other any more, as when all
-//! had new addresses at once. A member keeps everything; the Join Information only tells it where
-//! to look.
+//! Reconnects to the cluster with Join Information when neither side can find the other, for
+//! example after all addresses have changed. The member keeps its state and uses only the seeds'
+//! addresses.
 //!
-//! So the invitation need not admit anybody any more: the hellos decide who may be met, since in
-//! them both sides show that they are members.
+//! The invitation therefore need not be valid any more: both sides prove their membership in the
+//! hello exchange.
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -16,21 +16,20 @@ use tracing::info;
 use super::entering::already_member;
 use super::{MeetError, Node, NodeError};
 
-/// Whom a member met by Join Information.
+/// The result of reconnecting with Join Information.
 #[derive(Debug)]
 pub struct Meeting {
     /// The members that this node is connected with now; at least one.
     pub met: Vec<NodeId>,
-    /// The members that this node is not connected with, each with the cause.
+    /// The seeds that could not be reached, each with the reason.
     pub missed: Vec<(NodeId, String)>,
 }
 
 impl Node {
-    /// Connects with the seeds of Join Information of the Data Center that this node is a member of,
-    /// and catches up with them.
+    /// Connects to the seeds in Join Information for this node's own cluster, and syncs with them.
     ///
     /// # Errors
-    /// [`NodeError::Meet`], or that it is not a member of that Data Center.
+    /// [`NodeError::Meet`], or an error if the node is not a member of that cluster.
     pub async fn meet(&self, token: &str) -> Result<Meeting, NodeError> {
         if let Some(notice) = &*self.twin.borrow() {
             return Err(NodeError::Twin(notice.message.clone()));
@@ -57,7 +56,7 @@ impl Node {
             match outcome {
                 Ok(()) => {
                     info!(peer = name(), "met by Join Information");
-                    // The seed tells where all the others are, as far as it has heard.
+                    // The sync brings the other members' addresses, as far as the seed knows them.
                     let _ = membership.sessions.synchronise(node).await;
                     met.push(node);
                 }

@@ -1,11 +1,10 @@
-//! What a start does about damage that it finds in the journal.
+//! Repairs journal damage at startup.
 //!
-//! A record that cannot be read does not count as one that never was. What signed changes say is
-//! derived from them: which Data Center this is, how the last membership ended, where the node was
-//! reached. What nothing says any more takes the reading that harms least: a host that may be a
-//! copy keeps apart, and a host that may have been taken out stays out. Where too little is left to
-//! be the same member, the start stops with words. What a lost change said comes back from the
-//! other members.
+//! An unreadable record is not treated as absent. The cluster id, the end of the last membership
+//! and the node's addresses are derived from signed changes if possible. Otherwise the safest
+//! assumption applies: a host that may be a clone stays inactive, and one that may have been
+//! removed stays out. If too little is left to remain the same member, startup fails with an
+//! explanation. Lost changes are recovered from the other members.
 
 use peerage_cluster::roster::{
     NodeName, Roster, Standing, datacenter_path, ending_of, member_path,
@@ -24,16 +23,16 @@ use super::disk::{META_DATACENTER, META_NOTICE, META_PAST, META_TWIN};
 use super::notice::{LEFT_HINT, Notice, REMOVED_HINT, TWIN_HINT};
 use crate::admission::past::Past;
 
-/// The names under which the store keeps the agent's own values.
+/// Store metadata key for the boot number.
 pub const META_BOOT: &str = "boot";
-/// See [`META_BOOT`].
+/// Store metadata key for the agent's port.
 pub const META_PORT: &str = "port";
 
-/// Mends what can be mended of a data folder that was just opened, and writes that to disk. What
-/// was done is in the image and in the log, and is returned in words.
+/// Repairs a newly opened data directory as far as possible, on disk and in its image. Logs and
+/// returns a message for each repair.
 ///
 /// # Errors
-/// [`StoreError`]: too little is left to be the same node, or the disk failed.
+/// [`StoreError`]: too little is left to remain the same node, or the disk failed.
 pub async fn mend(
     home: &mut Home,
     name: Option<NodeName>,
@@ -51,7 +50,7 @@ pub async fn mend(
     let plan = found.plan(&mut image, traces, name, ended).map_err(|lost| home.lost(&lost))?;
     home.store.commit(plan.writes).await?;
     if let (true, Some(about)) = (home.is_behind, &home.about) {
-        // The label said that there was more; that is dealt with now.
+        // Rewrite the label, which still describes the longer journal.
         home.store.label(about.label.clone()).await?;
     }
     for words in &plan.told {
@@ -61,16 +60,16 @@ pub async fn mend(
     Ok(plan.told)
 }
 
-/// What is known from outside the journal.
+/// The inputs to a repair from outside the journal.
 struct Found<'a> {
     key: &'a Keypair,
     about: Option<&'a About>,
-    /// Whether the journal's end is missing.
+    /// Whether the journal has lost its tail.
     is_behind: bool,
     now: Now,
 }
 
-/// What is to be written, and what to say about it.
+/// The writes and messages of a repair.
 #[derive(Default)]
 struct Plan {
     writes: Vec<Write>,
@@ -78,7 +77,7 @@ struct Plan {
 }
 
 impl Plan {
-    /// Keeps a value under a name, here and on disk.
+    /// Sets a metadata value in the image and adds the corresponding write.
     fn keep(&mut self, image: &mut Image, name: &'static str, value: Vec<u8>) {
         image.meta.insert(name.into(), value.clone());
         self.writes.push(Write::Meta { name, value });
@@ -99,8 +98,8 @@ impl Found<'_> {
         self.key.node_id()
     }
 
-    /// The writes to do and what to tell, or else what is lost. `ended` looks for the end of a
-    /// membership in the backups.
+    /// Returns the repair plan, or a description of what is irrecoverably lost. `ended` searches
+    /// the archives for the end of a membership.
     fn plan(
         &self,
         image: &mut Image,
@@ -162,7 +161,7 @@ impl Found<'_> {
         Ok(plan)
     }
 
-    /// Which Data Center the node is in.
+    /// Determines which cluster the node is in, and repairs that record.
     fn datacenter(
         &self,
         image: &mut Image,
@@ -228,7 +227,7 @@ impl Found<'_> {
         Ok(found.map(|trace| trace.replica.datacenter()))
     }
 
-    /// The Data Center that signed changes say the node is in; none where it is in none.
+    /// Returns the cluster that the node is in according to the signed changes, if any.
     fn derived<'t>(
         &self,
         traces: &'t [Trace],
@@ -260,9 +259,8 @@ impl Found<'_> {
         }
     }
 
-    /// Sees to it that the node is a member of the Data Center that it is in. Changes of others,
-    /// and changes of its own that others hold, come back from them; a node that is alone writes
-    /// anew what only it had written.
+    /// Ensures that the roster contains this node. Changes that other members have are recovered
+    /// from them; a single node rewrites its own lost records.
     fn stand(
         &self,
         image: &mut Image,
@@ -331,7 +329,7 @@ impl Found<'_> {
         Ok(())
     }
 
-    /// Where a member was reached, as its own record says.
+    /// Recovers the port and the links from the node's roster record.
     fn reached(&self, image: &mut Image, trace: &Trace, plan: &mut Plan) {
         let addresses = trace.roster.member(&self.me()).map(|me| me.addresses.clone());
         let addresses: Vec<Address> = addresses.unwrap_or_default();
@@ -369,8 +367,8 @@ impl Found<'_> {
         }
     }
 
-    /// Mends how the last membership ended, and keeps a node out that may have been taken out,
-    /// until somebody tells it to join.
+    /// Repairs the record of the last membership. A node that may have been removed stays out until
+    /// it is explicitly joined.
     fn last_membership(
         &self,
         image: &mut Image,
@@ -419,7 +417,7 @@ impl Found<'_> {
         }
     }
 
-    /// The end of this node's membership, where a signed change says it.
+    /// Returns the end of this node's membership, if a signed change records it.
     fn ended(&self, traces: &[Trace]) -> Option<Past> {
         let me = self.me();
         let ended = |trace: &&Trace| !ending_of(&trace.replica, &trace.roster, &me).is_empty();
@@ -438,7 +436,7 @@ impl Found<'_> {
         Some(Past::of(replica, &me, how))
     }
 
-    /// The number of the last start: at least as high as any that is known.
+    /// Raises the boot number to the highest known value.
     fn boot(&self, image: &mut Image, plan: &mut Plan) {
         let kept = image.meta.get(META_BOOT).and_then(|boot| boot.as_slice().try_into().ok());
         let kept = kept.map(u64::from_be_bytes);
@@ -453,13 +451,12 @@ impl Found<'_> {
     }
 }
 
-/// Whether the value under a name was damaged, and is not mended.
+/// Whether a metadata value was damaged and has not been repaired.
 fn lost(image: &Image, name: &str) -> bool {
     image.damage.meta.iter().any(|lost| lost == name) && !image.meta.contains_key(name)
 }
 
-/// Forgets changes of other Data Centers: this node had put them aside, but the record of that is
-/// lost.
+/// Drops the changes of other clusters. They were archived, but the record of that is lost.
 fn forget(traces: &[Trace], plan: &mut Plan) {
     let mut forgotten = 0;
     for trace in traces {

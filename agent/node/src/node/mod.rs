@@ -1,6 +1,7 @@
-//! This node: standalone, or a member of one Data Center; and the ways between the two.
+//! This node's lifecycle: standalone or a member of one cluster, and the transitions between the
+//! two.
 //!
-//! Founding, joining, leaving and being put out take turns here. Each is one commit on disk, so
+//! Creating, joining, leaving and removal are serialized here. Each is a single commit on disk, so
 //! after a crash the node is either standalone or a member.
 
 mod aside;
@@ -57,30 +58,30 @@ use aside::Turn;
 use disk::{META_DATACENTER, META_NOTICE, META_PAST, META_TWIN, loaded};
 use running::follow_ends;
 
-/// The node.
+/// This node, either standalone or a cluster member.
 pub struct Node {
     parts: NodeParts,
     limits: Limits,
-    /// Drawn at random at this start of the agent.
+    /// A random id for this boot of the agent.
     instance: u64,
     changes: Feed<SignedChange>,
     happenings: Feed<Happening>,
     notices: Notices,
     notice: watch::Sender<Option<Notice>>,
-    /// Set where this node keeps apart, because another host with its key was alive. It is kept on
-    /// disk: a later start that does not find the other host must not take its place.
+    /// Set if this node is inactive because another host with its key was alive. It is persisted,
+    /// so that a later boot does not take over when the other host happens to be unreachable.
     twin: watch::Sender<Option<Notice>>,
-    /// Held by the task that founds, joins, leaves or puts this node aside.
+    /// Held during a transition: create, join, leave or removal.
     turning: Mutex<Turn>,
-    /// How far this node has come, while it joins.
+    /// The progress of a running join.
     steps: Steps,
-    /// Whether the agent was told to stop.
+    /// Cancelled when the agent is stopping.
     stopping: CancellationToken,
     ended: mpsc::Sender<End>,
 }
 
 impl Node {
-    /// The node that a disk holds: if it was a member, it goes on as one.
+    /// Starts the node from its stored state, resuming any membership.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -123,8 +124,7 @@ impl Node {
                 let replica = loaded(datacenter, node.disk(datacenter), image);
                 node.start(replica).await;
             }
-            // A departure was cut off after its commit: the data that it left in the store are put
-            // aside now.
+            // A leave was interrupted after its commit, so archive the remaining data now.
             (None, _) if !image.changes.is_empty() => {
                 let mut turn = node.turning.lock().await;
                 if let Err(error) = node.put_aside(&mut turn, "left").await {
@@ -137,12 +137,12 @@ impl Node {
         Ok(node)
     }
 
-    /// The membership; none while standalone.
+    /// Returns the membership, or `None` while standalone.
     pub fn membership(&self) -> Option<Arc<Membership>> {
         self.parts.membership.borrow().clone()
     }
 
-    /// The membership, as a value to read or to wait on.
+    /// Returns a watch channel of the membership.
     pub fn memberships(&self) -> watch::Receiver<Option<Arc<Membership>>> {
         self.parts.membership.subscribe()
     }
@@ -157,7 +157,7 @@ impl Node {
         &self.parts.key
     }
 
-    /// The name that the node shows, or takes when it joins.
+    /// Returns the node's name in the cluster, or the name that it would join with.
     pub fn name(&self) -> String {
         match self.membership() {
             Some(membership) => membership.roster().name_of(&self.id()),
@@ -165,12 +165,12 @@ impl Node {
         }
     }
 
-    /// The number of this start of the agent.
+    /// Returns the agent's boot number.
     pub fn boot(&self) -> u64 {
         self.parts.boot
     }
 
-    /// Where this node is reached, the best address first.
+    /// Returns this node's addresses, best first.
     pub fn addresses(&self) -> Vec<Address> {
         self.parts.addresses.borrow().clone()
     }
@@ -180,27 +180,27 @@ impl Node {
         &self.parts.version
     }
 
-    /// The time.
+    /// Returns the current time.
     pub fn now(&self) -> Now {
         self.parts.clock.now()
     }
 
-    /// How this node's last membership ended; none where it is in that Data Center again.
+    /// Returns how this node's last membership ended. `None` once it has rejoined that cluster.
     pub fn past(&self) -> Option<Arc<Past>> {
         self.parts.past.borrow().clone()
     }
 
-    /// The states of this node that need a person.
+    /// Returns this node's notices: conditions that need an operator.
     pub fn notices(&self) -> &Notices {
         &self.notices
     }
 
-    /// Why this node is in no Data Center any more, where it was in one.
+    /// Returns why this node is no longer in its cluster, if it was in one.
     pub fn notice(&self) -> Option<Notice> {
         self.twin.borrow().clone().or_else(|| self.notice.borrow().clone())
     }
 
-    /// Whether this node keeps apart, because another host with its key is alive.
+    /// Whether this node is inactive because another host has its key.
     pub fn has_twin(&self) -> bool {
         self.twin.borrow().is_some()
     }
@@ -210,30 +210,30 @@ impl Node {
         &self.parts.mesh
     }
 
-    /// The changes of the settings.
+    /// Returns the feed of settings changes.
     pub fn changes(&self) -> &Feed<SignedChange> {
         &self.changes
     }
 
-    /// What happens.
+    /// Returns the event feed.
     pub fn happenings(&self) -> &Feed<Happening> {
         &self.happenings
     }
 
-    /// The name that this node takes where nobody gives it another.
+    /// Returns this node's default name.
     ///
     /// # Errors
-    /// [`NodeError::Nameless`]: its host's name cannot name a node.
+    /// [`NodeError::Nameless`] if the host name is not a valid node name.
     pub fn own_name(&self) -> Result<NodeName, NodeError> {
         self.parts.name.read().map_err(NodeError::Nameless)
     }
 
-    /// Whether the agent was told to stop.
+    /// Whether the agent is stopping.
     pub fn is_stopping(&self) -> bool {
         self.stopping.is_cancelled()
     }
 
-    /// Stops: tells the others that the agent goes, and returns once everything is on disk.
+    /// Sends a leave message, shuts down the mesh, and waits until everything is on disk.
     pub async fn stop(&self) {
         self.stopping.cancel();
         let _turn = self.turning.lock().await;
@@ -251,8 +251,7 @@ impl Node {
 }
 
 impl Drop for Node {
-    /// The mesh's gate holds the membership, and the membership holds the mesh. Taking the
-    /// membership from the gate breaks this circle, so that both are dropped with the node.
+    /// Breaks the reference cycle between the mesh's gate, the membership and the mesh.
     fn drop(&mut self) {
         self.parts.membership.send_replace(None);
     }

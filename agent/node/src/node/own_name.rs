@@ -1,26 +1,26 @@
-//! The name that a node takes where nobody gives it another.
+//! A node's default name.
 
 use peerage_cluster::roster::{NameError, NodeName};
 
-/// What to do where the host's name cannot name its node.
+/// The hint for a host name that is not a valid node name.
 pub const NAMELESS_HINT: &str = "give the host a name of its own (`hostnamectl set-hostname NAME`), or the node: `peerage join \
      --name NAME ...`, or name = \"NAME\" in /etc/peerage/peerage.toml, and restart the agent";
 
-/// Where a node's own name comes from.
+/// The source of a node's default name.
 #[derive(Debug, Clone)]
 pub enum OwnName {
     /// The configuration.
     Given(NodeName),
-    /// The host. Its name may be set, or be set anew, while the agent runs, so it is read when it
-    /// is needed. It may be a name that a node cannot have, such as `localhost`.
+    /// The host name. It is read on demand, since it may change while the agent runs, and may be
+    /// invalid as a node name, such as `localhost`.
     OfHost(fn() -> String),
 }
 
 impl OwnName {
-    /// The name as it is now.
+    /// Returns the current name.
     ///
     /// # Errors
-    /// [`NameError`]: the host's name cannot name a node.
+    /// [`NameError`] if the host name is not a valid node name.
     pub fn read(&self) -> Result<NodeName, NameError> {
         match self {
             Self::Given(name) => Ok(name.clone()),
@@ -28,7 +28,7 @@ impl OwnName {
         }
     }
 
-    /// The name to show, whether a node may have it or not.
+    /// Returns the name for display, even if it is invalid.
     pub fn shown(&self) -> String {
         match self {
             Self::Given(name) => name.to_string(),

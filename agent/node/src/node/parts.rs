@@ -1,4 +1,4 @@
-//! What a node is made of: the handles that the daemon makes before the node, and gives to it.
+//! The dependencies that the daemon creates and passes to the node.
 
 use std::sync::Arc;
 
@@ -15,40 +15,40 @@ use crate::admission::past::Past;
 use crate::membership::vitals::host::Look;
 use crate::membership::{Inbound, Membership};
 
-/// What a node is made of.
+/// The dependencies of a node.
 pub struct NodeParts {
     /// Its key.
     pub key: Keypair,
-    /// The number of this start of the agent.
+    /// The agent's boot number.
     pub boot: u64,
-    /// The name that it takes where nobody says otherwise.
+    /// Its default name.
     pub name: OwnName,
-    /// Where it is reached, now and later, the best first.
+    /// A watch channel of its addresses, best first.
     pub addresses: watch::Receiver<Vec<Address>>,
     /// The version of the agent.
     pub version: String,
-    /// The time.
+    /// The clock.
     pub clock: Clock,
-    /// How the host is looked at.
+    /// Samples the host's metrics.
     pub look: Look,
-    /// With how many members this node keeps connections at most.
+    /// Maximum size of the active view.
     pub connections: usize,
-    /// How its network is looked at.
+    /// Reads the state of the host's network.
     pub network: NetworkLook,
     /// The disk.
     pub store: Store,
     /// The mesh.
     pub mesh: Mesh,
-    /// What arrives over the mesh.
+    /// The queues of incoming mesh traffic.
     pub inbound: Inbound,
-    /// Where the membership is shown to the mesh's gate.
+    /// Publishes the membership to the mesh's gate.
     pub membership: watch::Sender<Option<Arc<Membership>>>,
-    /// Set while the node becomes a member, for the mesh's gate.
+    /// Signals to the mesh's gate that the node is joining.
     pub entering: watch::Sender<bool>,
-    /// Where the mesh's gate finds how the last membership ended.
+    /// Publishes the last membership to the mesh's gate.
     pub past: watch::Sender<Option<Arc<Past>>>,
-    /// Receives the cause when the disk fails for good.
+    /// Receives the cause of a permanent disk failure.
     pub broken: mpsc::Sender<Arc<str>>,
-    /// Where the key is kept; none where it is only in memory.
+    /// Where the key is stored. `None` if it is only in memory.
     pub key_place: Option<KeyPlace>,
 }

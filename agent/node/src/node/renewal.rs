@@ -1,14 +1,13 @@
-//! A new identity for this host: `peerage reset --identity`.
+//! Gives this host a new identity: `peerage reset --identity`.
 //!
-//! First what the host had in a Data Center is put aside, then its key is replaced: a crash in
-//! between leaves a standalone node with its old key, and the same command goes on from there. The
-//! others know the host by its key alone, so to them it is another one from then on.
+//! The host's cluster data is archived first, then its key is replaced. A crash in between leaves a
+//! standalone node with its old key, and running the command again continues from there. Other
+//! nodes identify a host only by its key, so they see a different node afterwards.
 //!
-//! The command gives an identity, and no membership. A host that was taken out of its Data Center,
-//! by its own operator or by another, stays out until somebody says `join` or `create`: that
-//! departure took back the word of the Join Information that is still in its configuration. A copy
-//! that was refused, and a folder that was prepared for a new host, were never taken out, and join
-//! by that Join Information.
+//! A new identity does not grant membership. A host that left its cluster or was removed stays
+//! standalone until an operator runs `join` or `create`, because the departure overrides any Join
+//! Information that is still in its configuration. A rejected clone and a directory prepared for a
+//! new host never departed, so they do join with that Join Information.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,38 +22,37 @@ use super::disk::{META_DATACENTER, META_NOTICE, META_PAST, META_TWIN};
 use super::notice::LEFT_HINT;
 use super::{Node, NodeError, Notice};
 
-/// The reason in the name of the backup in which a node's former data are put aside.
+/// Label in the name of the backup that archives the node's previous data.
 const REASON: &str = "reset";
 
-/// Where the key of a running agent is kept, and who is told that the key was replaced.
+/// The location of a running agent's key, and the channel that signals its replacement.
 #[derive(Debug, Clone)]
 pub struct KeyPlace {
-    /// The data folder, which the agent has locked.
+    /// The data directory, which the agent has locked.
     pub folder: PathBuf,
-    /// Receives a message once the key was replaced: the agent has to start anew.
+    /// Signalled after the key is replaced; the agent must then restart.
     pub replaced: mpsc::Sender<()>,
 }
 
-/// A host that has a new identity.
+/// The result of an identity reset.
 #[derive(Debug, Clone)]
 pub struct Renewed {
-    /// The id that the host had, where it could be read.
+    /// The previous node id, if it could be read.
     pub was: Option<NodeId>,
     /// The id that the host has now.
     pub is: NodeId,
-    /// Where the data that it had in its Data Center are kept, if there were any.
+    /// Path of the archived cluster data, if there was any.
     pub backup: Option<PathBuf>,
-    /// Where its old key is kept, if there was one.
+    /// Path of the archived key, if there was one.
     pub old_key: Option<PathBuf>,
 }
 
 impl Node {
-    /// Takes a new key, and asks for a new start of the agent. If the node was refused as a copy,
-    /// what it still had is put aside.
+    /// Generates a new key and requests an agent restart. If the node was rejected as a duplicate
+    /// identity, its remaining data is archived.
     ///
     /// # Errors
-    /// [`NodeError`]: a member has to leave first. After [`NodeError::Store`] the key is the old
-    /// one, or what was put aside is, and it can be tried again.
+    /// [`NodeError`]: a member must leave first. After [`NodeError::Store`] the old key is still in use, although the data may already be archived; the call can be retried.
     pub async fn reset_identity(&self) -> Result<Renewed, NodeError> {
         let mut turn = self.turning.lock().await;
         if let Some(membership) = self.membership() {
@@ -70,11 +68,11 @@ impl Node {
         };
         let new = NewKey::prepare(&place.folder)?;
         self.parts.store.rebind(new.node_id()).await?;
-        // From here on the folder belongs to the new node, whatever happens: nothing may begin any
-        // more under the old key.
+        // The directory now belongs to the new node, whatever happens next, so no new work may
+        // start under the old key.
         self.stopping.cancel();
-        // A full queue means that the agent was told already. If the change of the key fails after
-        // this, the next start finishes it.
+        // A full queue means that the restart is already requested. If publishing the key fails
+        // after this point, the next start completes it.
         let _ = place.replaced.try_send(());
         let (key, old_key) = new.publish()?;
         warn!(was = %self.id().short(), is = %key.node_id().short(), "this host has a new identity");
@@ -82,12 +80,12 @@ impl Node {
     }
 }
 
-/// Gives the host of a data folder a new identity while its agent does not run; a member becomes
-/// standalone, and the others see it go down. A folder that is too damaged to make a node is put
-/// aside as it is.
+/// Gives the host a new identity while its agent is stopped. A member becomes standalone, and the
+/// other nodes see it go offline. A data directory that is too damaged to load is archived
+/// unchanged.
 ///
 /// # Errors
-/// [`StoreError`], such as that an agent runs on the folder; it can be tried again.
+/// [`StoreError`], for example if an agent is running on the directory. The call can be retried.
 pub async fn reset_stopped(data_dir: &Path) -> Result<Renewed, StoreError> {
     let folder = Arc::new(Folder::open(data_dir)?);
     let at = rfc3339(Clock::start().now().wall_ms).replace(':', "");
@@ -98,8 +96,8 @@ pub async fn reset_stopped(data_dir: &Path) -> Result<Renewed, StoreError> {
             return begin_anew(folder, &name).await;
         }
         Ok(home) if !home.image.damage.is_none() || home.is_behind => {
-            // The store is not closed, since closing writes to the folder: it is put aside as the
-            // disk left it.
+            // Do not close the store: closing writes to the directory, which must be archived
+            // unchanged.
             drop(home);
             return begin_anew(folder, &name).await;
         }
@@ -122,7 +120,7 @@ pub async fn reset_stopped(data_dir: &Path) -> Result<Renewed, StoreError> {
     outcome
 }
 
-/// Puts aside all that lies in a folder, and makes it a new node's.
+/// Archives the whole data directory and initializes it for a new node.
 async fn begin_anew(folder: Arc<Folder>, name: &str) -> Result<Renewed, StoreError> {
     let SetAside { was, backup, key, image } = Home::set_aside(&folder, name)?;
     let home = Home::open(folder)?;
@@ -133,8 +131,8 @@ async fn begin_anew(folder: Arc<Folder>, name: &str) -> Result<Renewed, StoreErr
     Ok(Renewed { was, is: home.key.node_id(), backup: Some(backup), old_key: key })
 }
 
-/// The writes that make a node standalone at its next start. The notice that it was taken out of
-/// its Data Center is kept; it no longer says that the key was put out, since the key is new.
+/// Returns the writes that make a node standalone at its next start. The departure notice is kept,
+/// but its `removed` flag is cleared because the key is new.
 fn forgetting(notice: Option<Notice>) -> Vec<Write> {
     let kept = notice.map(|notice| {
         Notice { hint: LEFT_HINT.into(), removed: false, ..notice }.write(META_NOTICE)
@@ -143,7 +141,7 @@ fn forgetting(notice: Option<Notice>) -> Vec<Write> {
     let mut writes: Vec<_> =
         [META_DATACENTER, META_PAST, META_TWIN].map(|name| Write::MetaDelete { name }).into();
     writes.push(kept.unwrap_or(forgotten));
-    // The damage is the old node's, and is kept in its backup.
+    // Recorded damage belongs to the old node and stays in its backup.
     writes.push(Write::Mended);
     writes
 }

@@ -1,4 +1,5 @@
-//! Backups: this node makes one while it is a member, and founds a new Data Center out of one.
+//! Backup and restore: a member creates a backup, and a standalone node creates a new cluster from
+//! one.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -25,24 +26,25 @@ use crate::backup::{Anew, Backup};
 use crate::membership::Membership;
 use crate::replica::WriteFailure;
 
-/// How many documents are written together: as many as fit into one commit if each has its largest size.
+/// Number of documents written per batch, chosen so that a batch of maximum-size documents fits
+/// into one commit.
 const TOGETHER: usize = COMMIT_BYTES_MAX / DOCUMENT_BYTES_MAX / 2;
 
-/// A Data Center that was founded out of a backup.
+/// A cluster that was created from a backup.
 pub struct Refounded {
-    /// The membership in it.
+    /// This node's membership in the new cluster.
     pub membership: Arc<Membership>,
-    /// What the backup holds.
+    /// Summary of the backup's contents.
     pub backup: BackupContents,
-    /// What of it was left out, in words.
+    /// Messages that describe what was not restored.
     pub left_out: Vec<String>,
-    /// Where the backup is kept.
+    /// Path at which the backup file is kept.
     pub kept: PathBuf,
 }
 
 impl Node {
-    /// Makes a backup file of what this node holds of its Data Center, with the node's key where that is
-    /// asked for. The file is gone once it is closed.
+    /// Creates a backup of this node's cluster data, including the node's key if `with_identity` is
+    /// set. The file is deleted when it is closed.
     ///
     /// # Errors
     /// [`NodeError`].
@@ -57,11 +59,11 @@ impl Node {
         Ok(file)
     }
 
-    /// Takes a part of the backup that [`restore`](Self::restore) will read, behind the first `at` bytes.
-    /// Returns how many bytes are here.
+    /// Stores a chunk of the backup for [`restore`](Self::restore) at byte offset `at`. Returns the
+    /// number of bytes received so far.
     ///
     /// # Errors
-    /// [`NodeError`], such as that the node is no standalone one, or that other parts are missing.
+    /// [`NodeError`], for example if the node is not standalone or earlier chunks are missing.
     pub async fn take_part(&self, at: u64, part: Vec<u8>) -> Result<u64, NodeError> {
         let _turn = self.turning.try_lock().map_err(|_| NodeError::Turning)?;
         self.receive(at, part).await
@@ -78,11 +80,11 @@ impl Node {
         if there == whole { Ok(there) } else { Err(NodeError::OtherPart { at, there }) }
     }
 
-    /// Founds a new Data Center with the settings, users, groups, roles and grants of a backup, whose last
-    /// part this is, behind its first `at` bytes.
+    /// Creates a new cluster with the settings, users, groups, roles and grants of a backup. `part`
+    /// is the last chunk of the backup and starts at byte offset `at`.
     ///
     /// # Errors
-    /// [`NodeError`]; the node is standalone as before.
+    /// [`NodeError`]; the node remains standalone.
     pub async fn restore(
         &self,
         name: Option<&str>,
@@ -109,7 +111,7 @@ impl Node {
             let writing = in_background(move || {
                 let path = Path::new("that was sent");
                 let backup = Backup::read(&place).and_then(|backup| backup.whole(path))?;
-                // This host is another node, and has no use for the private keys of that one.
+                // This host is a different node and does not need the private keys in the backup.
                 strip_received(&data_folder)?;
                 let name = name.unwrap_or_else(|| backup.roster.datacenter_name.clone());
                 let admission =
@@ -139,7 +141,7 @@ impl Node {
         }
         let (backup, mut left_out, refused) = refounded?;
         let at = rfc3339(self.now().wall_ms).replace(':', "");
-        // The Data Center stands, whatever becomes of the old history.
+        // The cluster exists now, so failing to keep the backup file is not fatal.
         let kept = keep_received(&folder, &format!("restored-{at}")).unwrap_or_else(|error| {
             tracing::warn!(%error, "the restored backup is kept only until the next start");
             received(&folder)
@@ -155,7 +157,8 @@ impl Node {
         Ok(Refounded { membership, backup, left_out, kept })
     }
 
-    /// Tells once that this host became this node again out of a backup, while its agent did not run.
+    /// Emits a one-time event if this node's identity was restored from a backup while the agent
+    /// was stopped.
     pub(super) async fn tell_of_return(&self, image: &Image) {
         let Some(message) = image.meta.get(META_RESTORED) else { return };
         self.tell("restored", String::from_utf8_lossy(message).into_owned());
@@ -171,9 +174,9 @@ impl Node {
     }
 }
 
-/// Writes the documents of a backup, but for settings that are refused: those are returned, with the reason.
-/// Two sides of a partition can make a document larger together than one write may, and the settings
-/// larger than their room.
+/// Writes the documents of a backup, and returns the rejected settings with their errors instead of
+/// failing. Concurrent writes on both sides of a partition can push a document over the size limit
+/// of one write, or the settings over their quota.
 fn written_but(
     edits: &[(DocumentPath, Edit)],
     mut write: impl FnMut(&[(DocumentPath, Edit)]) -> Result<(), WriteError>,
@@ -193,7 +196,7 @@ fn written_but(
     Ok(refused)
 }
 
-/// Does work that takes long on a thread of its own.
+/// Runs slow work on a blocking thread.
 async fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, NodeError> {

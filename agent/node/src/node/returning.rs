@@ -1,7 +1,8 @@
-//! A host that becomes the node again that made a backup: `peerage restore --identity`.
+//! Restores a node's identity from its backup: `peerage restore --identity`.
 //!
-//! The backup becomes the data folder. To the other members the node is then one whose disk was rolled
-//! back: it writes under a new incarnation, and gets from them what it missed, its own changes too.
+//! The backup becomes the data directory. To the other members this looks like a disk rollback: the
+//! node writes under a new incarnation and syncs everything it missed from them, including its own
+//! changes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,21 +16,22 @@ use super::NodeError;
 use super::disk::{META_DATACENTER, META_RESTORED};
 use crate::backup::Backup;
 
-/// What a host had that is a node of a backup now.
+/// What the host had before its identity was restored.
 #[derive(Debug)]
 pub struct Returned {
-    /// The node that it was, where it was one.
+    /// The previous node id, if there was one.
     pub was: Option<NodeId>,
-    /// Where the data are kept that it had, if there were any.
+    /// Path of the archived previous data, if there was any.
     pub kept: Option<PathBuf>,
 }
 
-/// Makes the data folder of an agent that does not run that of the node whose backup this is. `who` asked
-/// for it. What lay there is kept.
+/// Replaces the data directory of a stopped agent with the backup, and archives the previous
+/// contents. `who` is the user who requested it.
 ///
 /// # Errors
-/// [`NodeError`]: the backup has no identity, an agent runs on the folder, or the folder is that of another
-/// node that is a member. Nothing has changed then, except where the disk failed; it can be tried again.
+/// [`NodeError`] if the backup has no identity, an agent is running on the directory, or the
+/// directory belongs to a different node that is a member. Nothing has changed in that case, unless
+/// the disk failed. The call can be retried.
 pub fn return_stopped(data_dir: &Path, backup: &Backup, who: &str) -> Result<Returned, NodeError> {
     let node = backup.file.key.as_ref().ok_or(NodeError::NoIdentity)?.node_id();
     let folder = Arc::new(Folder::open(data_dir)?);

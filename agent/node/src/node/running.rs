@@ -1,7 +1,7 @@
-//! The running of a membership: its start, and what the node does when it ends by itself.
+//! Starts a membership, and handles its ending without a local command.
 //!
-//! A node that others put out puts itself aside: it is standalone from then on. A node that others
-//! hold to be a copy of another host keeps apart, and its data stays.
+//! A node that other members removed archives its data and becomes standalone. A node that is
+//! rejected as a duplicate identity disconnects and keeps its data.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use super::{Node, NodeError, Notice};
 use crate::membership::{End, Membership, Parts};
 
 impl Node {
-    /// Starts the membership that a replica is of, shows it, and lets the others in.
+    /// Starts the membership for `replica`, publishes it, and begins to accept peers.
     pub(super) async fn start(&self, replica: Replica) {
         let datacenter = replica.datacenter();
         let starting = Membership::start(Parts {
@@ -47,13 +47,13 @@ impl Node {
         membership.open(opening);
     }
 
-    /// Puts itself aside after its membership was ended by others.
+    /// Archives the cluster data and becomes standalone after other nodes ended this membership.
     async fn park(&self, standing: &Standing) -> Result<(), NodeError> {
         let mut turn = self.turning.lock().await;
         let Some(membership) = self.membership() else { return Ok(()) };
         let roster = membership.roster();
         if roster.is_current(&self.id()) {
-            // The end was told of a membership that ended meanwhile, not of this one.
+            // The report is about an earlier membership, not the current one.
             return Ok(());
         }
         let datacenter = &roster.datacenter_name;
@@ -92,8 +92,8 @@ impl Node {
         self.step_out(&mut turn, notice, past, reason).await.map(drop)
     }
 
-    /// Keeps apart from the other members, which know another host by this node's key. This node's
-    /// data stays.
+    /// Disconnects from the cluster because its members know another host by this node's key. The
+    /// local data is kept.
     async fn keep_apart(&self, by: &str, cause: &str) {
         let _turn = self.turning.lock().await;
         let Some(membership) = self.membership() else { return };
@@ -104,8 +104,7 @@ impl Node {
             removed: false,
         };
         membership.stop(false).await;
-        // The code is not that of a node that leaves, since the other host goes on under this
-        // identity.
+        // Not `Leaving`, because the other host remains a member under this identity.
         self.parts.mesh.disconnect_all(CloseCode::Done, "another host has this identity");
         if let Err(error) = self.parts.store.commit(vec![notice.write(META_TWIN)]).await {
             error!(%error, "that this host was refused is forgotten at its next start");
@@ -118,7 +117,7 @@ impl Node {
     }
 }
 
-/// Does what each end of a membership asks for, until the disk fails or the node is gone.
+/// Handles each end of a membership, until the disk fails or the node is dropped.
 pub(super) async fn follow_ends(node: Arc<Node>, mut ends: mpsc::Receiver<End>) {
     while let Some(end) = ends.recv().await {
         match end {

@@ -1,4 +1,4 @@
-//! Watches the agent's file descriptors: whether the process has any left.
+//! Raises a notice when the agent is about to run out of file descriptors.
 
 use std::fs;
 use std::time::Duration;
@@ -10,19 +10,19 @@ use tokio::time::sleep;
 
 use super::Notices;
 
-/// How often the descriptors are counted.
+/// Interval between counts of the open descriptors.
 const COUNT_EVERY: Duration = Duration::from_secs(10);
 
-/// The notice begins where no more than this part of the limit is left, or no more than the
-/// minimum; it ends where more than twice as many are left.
+/// Divisor of the limit. The notice begins when at most `limit / LEFT_PART` descriptors, or at most
+/// [`LEFT_MIN`], are free, and ends when more than twice as many are free.
 const LEFT_PART: u64 = 20;
 const LEFT_MIN: u64 = 4;
 
 /// Where the kernel lists the descriptors of this process.
 const OPEN: &str = "/proc/self/fd";
 
-/// Keeps the notice about descriptors. `refused` tells whether the socket got none for a
-/// connection; the watch ends when its sender is gone.
+/// Maintains the file descriptor notice. `refused` is true while the socket cannot accept a
+/// connection for lack of descriptors. Returns when its sender is dropped.
 pub async fn watch_descriptors(notices: Notices, mut refused: watch::Receiver<bool>) {
     let mut stands = false;
     loop {
@@ -38,9 +38,9 @@ pub async fn watch_descriptors(notices: Notices, mut refused: watch::Receiver<bo
     }
 }
 
-/// How many descriptors are in use; `None` where not even one was left to count them with.
+/// Returns the number of open descriptors, or `None` if no descriptor was free to count them with.
 fn used() -> Option<u64> {
-    // Since Linux 6.2 the size of the folder is the number of descriptors.
+    // Since Linux 6.2 the size of this directory is the number of descriptors.
     match fs::metadata(OPEN).map_or(0, |folder| folder.len()) {
         0 => fs::read_dir(OPEN).ok().map(|entries| entries.count() as u64),
         count => Some(count),

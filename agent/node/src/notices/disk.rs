@@ -1,4 +1,4 @@
-//! Watches the disk: whether it takes what is written.
+//! Raises a notice while disk writes fail.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use tokio::time::sleep;
 
 use super::Notices;
 
-/// How often a disk that failed is tried. An idle agent writes nothing, so it would not find out
-/// otherwise that the disk has room again.
+/// Interval between test writes to a failing disk. An idle agent writes nothing, so it would not
+/// otherwise notice that space was freed.
 const TRY_EVERY: Duration = Duration::from_secs(5);
 
-/// Keeps the notice about the disk, until the store closes.
+/// Maintains the disk notice until the store closes.
 pub async fn watch_disk(store: Store, notices: Notices) {
     let mut health = store.health();
     let mut before = 0;
@@ -29,7 +29,7 @@ pub async fn watch_disk(store: Store, notices: Notices) {
         tokio::select! {
             changed = health.changed() => if changed.is_err() { return },
             () = sleep(TRY_EVERY), if now.failing.is_some() => {
-                // The result shows in the store's health.
+                // The result is reported through the store's health.
                 let _ = store.try_out(now.wanted).await;
             }
         }
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
     use crate::notices::testing::{notices, told};
 
-    /// A disk that takes nothing while it is full.
+    /// A disk that fails every commit while its flag is set.
     struct Filling(MemoryDisk, Arc<AtomicBool>);
 
     impl Disk for Filling {
@@ -84,7 +84,7 @@ mod tests {
         }
     }
 
-    /// Nothing is written meanwhile, so only the watch itself can find out that there is room.
+    /// Nothing else writes, so only the watcher's test writes can detect the free space.
     #[tokio::test(start_paused = true)]
     async fn a_full_disk_is_told_and_so_is_room_that_somebody_made() {
         let full = Arc::new(AtomicBool::new(true));

@@ -1,11 +1,10 @@
-//! The states of this node that need a person, in one place: a full disk, a clock that is off, a
-//! host that reaches nobody.
+//! Notices: active alerts about this node that need an operator, such as a full disk, clock skew or
+//! loss of connectivity.
 //!
-//! The code that finds such a state sets it here, as often as it likes, and clears it when it is
-//! over. All else follows from that: the state shows in `status`, is told as an event when it
-//! begins and when it ends, travels to all other nodes as a vital, and stands in the log once, and
-//! after that, where it goes on failing, as a count at growing intervals. The rule is
-//! `peerage_types::notice`.
+//! The code that detects a condition sets it here, as often as it likes, and clears it when it is
+//! resolved. The notice then appears in `status`, produces an event when it begins and ends, and is
+//! gossiped to all nodes as node metadata. It is logged once, and repeated failures are logged as a
+//! count at growing intervals. The logic is in `peerage_types::notice`.
 
 mod descriptors;
 mod disk;
@@ -27,7 +26,7 @@ use crate::feed::Happening;
 pub use descriptors::watch_descriptors;
 pub use disk::watch_disk;
 
-/// The states that stand, and the way to set them. Cheap to clone.
+/// A handle for reading and setting the active notices. Cheap to clone.
 #[derive(Clone)]
 pub struct Notices {
     board: watch::Sender<Board>,
@@ -37,7 +36,7 @@ pub struct Notices {
 }
 
 impl Notices {
-    /// No state stands yet. `name` returns the name that this node has at that moment.
+    /// Creates an empty set of notices. `name` returns the current name of this node.
     pub fn new(
         happenings: Feed<Happening>,
         clock: Clock,
@@ -46,35 +45,34 @@ impl Notices {
         Self { board: watch::Sender::default(), happenings, clock, name: Arc::new(name) }
     }
 
-    /// Sets a kind of state, or clears it with `None`. To be called whenever the state may have
-    /// changed; a state that has not changed is not told again.
+    /// Sets the notice of this kind, or clears it with `None`. Call it whenever the state may have
+    /// changed; an unchanged state is not reported again.
     pub fn set(&self, kind: NoticeKind, state: Option<State>) {
         let now = self.clock.now();
         self.take(kind, |board| board.set(kind, state, now));
     }
 
-    /// As [`Notices::set`], for a state that is told as an event of another kind: here it only
-    /// shows.
+    /// Like [`Notices::set`], but logs nothing and emits no event. For conditions that have their
+    /// own event kind.
     pub fn show(&self, kind: NoticeKind, state: Option<State>) {
         let now = self.clock.now();
         self.board.send_modify(|board| drop(board.set(kind, state, now)));
     }
 
-    /// Says that something happened, perhaps once more, that makes this state stand. Each time is
-    /// counted.
+    /// Records an occurrence of a failure and activates its notice. Occurrences are counted.
     pub fn again(&self, kind: NoticeKind, state: State) {
         let now = self.clock.now();
         self.take(kind, |board| board.again(kind, state, now));
     }
 
-    /// Tells that a state which stands already begins for one more thing.
+    /// Logs and emits an event that an active notice now affects one more item.
     pub fn spreads(&self, kind: NoticeKind, words: String) {
         warn!("{words}");
         self.tell(kind, words, "begins");
     }
 
-    /// Takes away states that ended together with what they were about. The event tells readers
-    /// that the state stands no more, and not that it was mended.
+    /// Removes notices whose subject no longer exists. The event says that the notice ended, not
+    /// that the problem was fixed.
     pub fn forget(&self, kinds: &[NoticeKind]) {
         let mut stood = Vec::new();
         self.board.send_if_modified(|board| {
@@ -86,7 +84,7 @@ impl Notices {
         }
     }
 
-    /// The states that stand, as a value to read or to wait on.
+    /// Returns a watch on the active notices.
     pub fn board(&self) -> watch::Receiver<Board> {
         self.board.subscribe()
     }

@@ -5,13 +5,13 @@ use peerage_host::clock::Clock;
 use super::Notices;
 use crate::feed::{Feed, Happening, Next};
 
-/// Notices of a node `pve-1`, and the feed of its happenings.
+/// Returns the notices and the event feed of a node named `pve-1`.
 pub fn notices() -> (Notices, Feed<Happening>) {
     let happenings = Feed::new(1, Happening::bytes);
     (Notices::new(happenings.clone(), Clock::start(), || "pve-1".into()), happenings)
 }
 
-/// What was told so far, as `kind message`.
+/// Returns the events emitted so far, each as `kind message`.
 pub async fn told(happenings: &Feed<Happening>) -> Vec<String> {
     let mut following = happenings.follow(None, false).unwrap();
     let mut told = Vec::new();

@@ -1,4 +1,5 @@
-//! One member at a time brings much: several that bring the same at once hold each other up.
+//! Allows one large inbound sync at a time. Concurrent syncs of the same changes only slow each
+//! other down.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,28 +9,28 @@ use peerage_types::id::NodeId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// How long a member waits for others that bring much. Then it brings beside them, so that no other one can keep it
-/// out by bringing little for ever. Each further member that waits comes this much later.
+/// Maximum time that a member waits for other large syncs. It then syncs concurrently, so that a
+/// slow peer cannot block it forever. Each further waiting member is delayed by this much more.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// Who brings much now.
+/// Tracks the large inbound syncs in progress.
 #[derive(Debug, Default)]
 pub(super) struct Bringing(watch::Sender<State>);
 
 #[derive(Debug, Default)]
 struct State {
     under_way: usize,
-    /// The members that were refused and had no session since, and when their wait ends.
+    /// Members that were deferred and have had no session since, with the end of their wait.
     waiting: BTreeMap<NodeId, Instant>,
 }
 
-/// The turn of a member, until it is dropped.
+/// A permit for one large sync, released on drop.
 #[derive(Debug)]
 pub(super) struct Turn(Arc<Bringing>);
 
 impl Bringing {
-    /// Lets a member bring what it has seen and this node has not. None where that is much, and the member has to
-    /// [wait](Self::until_turn_of) for another one.
+    /// Admits a sync from `peer`, with a permit if it is large. Returns `None` if it is large and
+    /// must [wait](Self::until_turn_of) for another one.
     pub(super) fn begin(self: &Arc<Self>, peer: NodeId, is_much: bool) -> Option<Option<Turn>> {
         let now = Instant::now();
         let may = self.0.send_if_modified(|state| {
@@ -46,8 +47,8 @@ impl Bringing {
         may.then(|| is_much.then(|| Turn(self.clone())))
     }
 
-    /// Waits a few seconds at most until a member that was refused may try again: no other one brings much, or its wait
-    /// has ended. Answers with whether it may.
+    /// Waits up to [`WAIT_MAX`] until no large sync is running or the deferred peer's wait has
+    /// ended. Returns whether the peer may retry.
     pub(super) async fn until_turn_of(&self, peer: NodeId) -> bool {
         let mut state = self.0.subscribe();
         let Some(end) = state.borrow().waiting.get(&peer).copied() else { return true };

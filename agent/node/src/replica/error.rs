@@ -7,62 +7,62 @@ use peerage_mesh::FrameError;
 use peerage_types::codec::DecodeError;
 use peerage_types::skew::ClockOff;
 
-/// Why a write did not take place.
+/// The reason why a write failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum WriteFailure {
     /// A rule forbids the write.
     #[error(transparent)]
     Rule(#[from] WriteError),
-    /// The clock that would stamp it is wrong.
+    /// The local clock, which would timestamp the write, is too far off.
     #[error("{0}, and nothing is written with a clock that is so wrong")]
     Clock(ClockOff),
-    /// The disk did not take it.
+    /// The write could not be stored on disk.
     #[error("it could not be put on disk: {0}")]
     Disk(Arc<str>),
-    /// The node is leaving the Data Center, or its agent stops. Whether the write took place before
-    /// that is not known.
+    /// The node is leaving the cluster, or its agent is stopping. The write may or may not have
+    /// been applied.
     #[error("this node is just leaving the Data Center, or its agent stops")]
     Stopping,
 }
 
-/// Why a push or a session ended early. What was merged before stays.
+/// The reason why a push or a sync session ended early. Changes that were already merged are kept.
 #[derive(Debug, thiserror::Error)]
 pub enum SyncError {
     /// The stream or its connection failed.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// The peer sent what does not read.
+    /// The peer sent a frame that cannot be decoded.
     #[error("the peer sent a frame that does not read: {0}")]
     Decode(#[from] DecodeError),
     /// The peer sent a change that does not verify.
     #[error("the peer sent a change that does not hold: {0}")]
     Change(#[from] ChangeError),
-    /// The peer sent a change without one of its values, and no change that is known here
-    /// supersedes that value.
+    /// The peer omitted a value from a change, and no locally known change supersedes that value.
     #[error("the peer sent a change, and left out what belongs to it")]
     Abridged,
-    /// The peer stands on a floor on which the other members do not stand.
+    /// The peer claims a GC watermark that the other members do not have.
     #[error("the peer says that all members agreed on something, and they do not say so")]
     Alone,
-    /// The peer said something out of turn, or nothing more.
+    /// The peer sent an unexpected frame, or stopped sending.
     #[error("the peer {0}")]
     Peer(&'static str),
-    /// The members agreed on something while the session ran. The next one goes by that.
+    /// The GC watermark advanced during the session. The next session uses the new one.
     #[error("what the members have agreed on has changed meanwhile")]
     Moved,
-    /// Another member is just bringing what this one would bring.
+    /// A large sync from another member is already in progress.
     #[error("another member is just bringing as much")]
     Brought,
-    /// Nothing large gets through to the peer.
+    /// Large packets do not reach the peer (MTU black hole).
     #[error("nothing larger than a small packet arrives there")]
     Stalled,
-    /// This node could not keep what came.
+    /// This node could not store the received changes.
     #[error(transparent)]
     Own(#[from] WriteFailure),
 }
 
 impl SyncError {
-    /// Whether the peer does not follow the protocol, rather than the network or this node's disk.
+    /// Returns whether the error is a protocol violation by the peer, as opposed to a network or
+    /// local disk failure.
     pub fn is_the_peers_fault(&self) -> bool {
         let is_broken = matches!(
             self,
@@ -71,7 +71,7 @@ impl SyncError {
         is_broken && !self.is_of_a_newer_version()
     }
 
-    /// Whether the peer said something that only a newer version knows.
+    /// Returns whether the peer sent a message that only a newer version understands.
     pub fn is_of_a_newer_version(&self) -> bool {
         matches!(self, Self::Decode(DecodeError::Unknown(_)))
     }

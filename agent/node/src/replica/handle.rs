@@ -1,4 +1,4 @@
-//! How the rest of the agent speaks with the replica.
+//! The handle through which the rest of the agent sends requests to the replica task.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,24 +18,25 @@ use super::intake::Intake;
 use super::receipts::Expected;
 use super::views::Views;
 
-/// The state of the replica that other nodes are told.
+/// A summary of the replica's state, which is reported to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
     /// The digest of what is on disk.
     pub digest: String,
-    /// How much space is taken, and how much may be.
+    /// Storage usage and quota.
     pub room: Room,
-    /// How many writers the vector names.
+    /// Number of writers in the version vector.
     pub writers: usize,
-    /// How many changes of these are on disk, or superseded.
+    /// Number of their changes that are on disk or superseded.
     pub changes: u64,
-    /// On how many cuts the members have agreed.
+    /// Number of completed GC rounds.
     pub cuts: u64,
-    /// The node that wrote most of what is kept, and how many bytes that takes.
+    /// The node whose changes use the most storage, and their size in bytes.
     pub largest_writer: Option<(NodeId, usize)>,
-    /// Whether nothing more is taken of that node ([`Replica::is_flooded_by`]).
+    /// Whether further changes from that node are rejected ([`Replica::is_flooded_by`]).
     pub is_flooded: bool,
-    /// The nodes that signed two different changes as one ([`Replica::signed_twice`]).
+    /// Nodes that equivocated by signing two different changes with the same id
+    /// ([`Replica::signed_twice`]).
     pub twice: BTreeMap<NodeId, u64>,
 }
 
@@ -51,18 +52,18 @@ pub(super) type Decision = Box<dyn FnOnce(&Replica, &Views) -> Option<Edits> + S
 /// Writes that are on this node's disk.
 #[derive(Debug)]
 pub struct Acknowledged {
-    /// The result of each edit, in their order.
+    /// The result of each edit, in order.
     pub written: Vec<Written>,
-    /// The receipts of the other nodes, where they were asked for.
+    /// The receipts from other nodes, if they were requested.
     pub receipts: Option<Expected>,
 }
 
-/// Why a transaction did not take place. Nothing was written.
+/// The reason why a transaction failed. Nothing was written.
 #[derive(Debug)]
 pub enum Untransacted<E> {
-    /// The decision was not to write.
+    /// The decision closure returned an error.
     Decided(E),
-    /// It could not be written.
+    /// The write failed.
     Failed(WriteFailure),
 }
 
@@ -72,14 +73,14 @@ impl<E> From<WriteFailure> for Untransacted<E> {
     }
 }
 
-/// What a member says with the changes that it pushes.
+/// Metadata that accompanies pushed changes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Push {
-    /// The member.
+    /// The sender.
     pub(super) from: NodeId,
-    /// The id of the floor on which it stands.
+    /// The id of the sender's GC watermark.
     pub(super) floor: u64,
-    /// Whether it waits for a receipt.
+    /// Whether the sender waits for a receipt.
     pub(super) receipt: bool,
 }
 
@@ -95,8 +96,8 @@ pub(super) enum Request {
     Merge {
         changes: Vec<SignedChange>,
         relay: bool,
-        /// Whether each of the changes is a proof by itself, which counts even if other changes of
-        /// its commit are missing here.
+        /// Whether each change is a self-contained proof, which takes effect even if other changes
+        /// of its commit are missing.
         proof: bool,
         push: Option<Push>,
         reply: oneshot::Sender<Result<bool, WriteFailure>>,
@@ -126,25 +127,25 @@ pub(super) enum Request {
     Query(Query),
 }
 
-/// How the rest of the agent speaks with the replica. Cheap to clone.
+/// A handle for sending requests to the replica task. Cheap to clone.
 #[derive(Clone)]
 pub struct ReplicaHandle {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) views: watch::Receiver<Views>,
     pub(super) progress: watch::Receiver<Progress>,
-    /// Why this node may not write now, if it may not.
+    /// The clock error that currently blocks local writes, if any.
     pub(super) refusing: watch::Sender<Option<ClockOff>>,
-    /// Whether the node is leaving, so that it may write nothing more.
+    /// Whether the node is leaving, which blocks local writes.
     pub(super) closed: watch::Sender<bool>,
-    /// Held by the session in which this node returns.
+    /// Held by the session that performs a full resync of this node.
     pub(super) returning: Arc<Semaphore>,
-    /// Who brings this node much now.
+    /// Limits concurrent large inbound syncs.
     pub(super) bringing: Arc<Bringing>,
-    /// Verifies what peers bring.
+    /// Verifies changes received from peers.
     pub(super) intake: Arc<Intake>,
 }
 
-/// Keeps a replica closed to writes while it lives.
+/// A guard that blocks local writes until it is dropped.
 #[derive(Debug)]
 pub struct Closed(watch::Sender<bool>);
 
@@ -155,12 +156,12 @@ impl Drop for Closed {
 }
 
 impl ReplicaHandle {
-    /// Writes to a document; returns when the change is on this node's disk. With `receipt`, the
-    /// other nodes are asked to say when they have it on theirs, even if the document had this
-    /// content before.
+    /// Writes to a document and returns once the change is on the local disk. With `receipt`, the
+    /// other nodes are asked to confirm that they have stored it, even if the document already had
+    /// this content.
     ///
     /// # Errors
-    /// [`WriteFailure`], and nothing was written.
+    /// [`WriteFailure`]; nothing was written.
     pub async fn write(
         &self,
         path: Path,
@@ -172,12 +173,12 @@ impl ReplicaHandle {
         self.write_by_any_clock(path, edit, actor, receipt).await
     }
 
-    /// Decides what to write and writes it as one commit, all of it or nothing, with no other write
-    /// in between. The decision sees all that was decided before it, on disk or not yet, and its
-    /// answer is given once all of that is on disk. `receipt` is as for [`write`](Self::write).
+    /// Runs `decide` and writes its edits as one atomic commit, with no other write in between.
+    /// `decide` sees all earlier writes, including those not yet on disk, and its result is
+    /// returned once all of them are durable. `receipt` is as for [`write`](Self::write).
     ///
     /// # Errors
-    /// [`Untransacted`], and nothing was written.
+    /// [`Untransacted`]; nothing was written.
     pub async fn transact<T: Send + 'static, E: Send + 'static>(
         &self,
         actor: Actor,
@@ -191,7 +192,7 @@ impl ReplicaHandle {
                 Ok((answer, edits)) => (Ok(answer), Some(edits)),
                 Err(refusal) => (Err(refusal), None),
             };
-            // The caller may have hung up; the edits are written all the same.
+            // The edits are written even if the caller has gone away.
             let _ = tell.send(answer);
             edits
         });
@@ -214,7 +215,7 @@ impl ReplicaHandle {
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
-    /// Whether this node may write now.
+    /// Fails if local writes are currently blocked.
     fn check_open(&self) -> Result<(), WriteFailure> {
         if self.is_closed() {
             return Err(WriteFailure::Stopping);
@@ -223,40 +224,41 @@ impl ReplicaHandle {
         refusing.map_or(Ok(()), |off| Err(WriteFailure::Clock(off)))
     }
 
-    /// Refuses all further writes by this node because of its clock, or, with `None`, takes them
-    /// again. Changes from other nodes are merged as ever.
+    /// Blocks local writes because of a clock error, or allows them again with `None`. Changes from
+    /// other nodes are still merged.
     pub fn refuse_writes(&self, clock: Option<ClockOff>) {
         self.refusing.send_replace(clock);
     }
 
-    /// Refuses all further writes by this node except the one by which it leaves, until the guard
-    /// is dropped. A write that was acknowledged from here on would be lost with the node. Changes
-    /// from other nodes are merged as ever.
+    /// Blocks all local writes except the one that leaves the cluster, until the guard is dropped.
+    /// A write acknowledged after this point would be lost with the node. Changes from other nodes
+    /// are still merged.
     #[must_use]
     pub fn close(&self) -> Closed {
         self.closed.send_replace(true);
         Closed(self.closed.clone())
     }
 
-    /// Pushes the changes that wait for more, and all later ones at once: the node is about to stop.
+    /// Pushes all batched changes now, and disables batching for later ones. Called before the node
+    /// stops.
     pub async fn flush(&self) {
         let (reply, flushed) = oneshot::channel();
-        // A task that has ended pushes nothing any more.
+        // If the task has ended, there is nothing to flush.
         if self.ask(Request::Flush { reply }).await.is_ok() {
             let _ = flushed.await;
         }
     }
 
-    /// Whether the node is leaving.
+    /// Returns whether the node is leaving.
     pub fn is_closed(&self) -> bool {
         *self.closed.borrow()
     }
 
-    /// As [`ReplicaHandle::write`], but also with a wrong clock and on a closed replica: this is
-    /// how a node leaves.
+    /// Like [`ReplicaHandle::write`], but also works with a wrong clock or a closed replica. Used
+    /// to leave the cluster.
     ///
     /// # Errors
-    /// [`WriteFailure`], and nothing was written.
+    /// [`WriteFailure`]; nothing was written.
     pub async fn write_by_any_clock(
         &self,
         path: Path,
@@ -269,11 +271,11 @@ impl ReplicaHandle {
         acknowledged.ok_or(WriteFailure::Stopping)
     }
 
-    /// Merges changes from other nodes; returns when they are on this node's disk, and answers
-    /// whether all were taken ([`untaken`](peerage_crdt::Outputs::untaken)).
+    /// Merges changes from other nodes and waits until they are on disk. Returns whether all were
+    /// accepted (see [`untaken`](peerage_crdt::Outputs::untaken)).
     ///
     /// # Errors
-    /// [`WriteFailure`]; anti-entropy brings the changes again.
+    /// [`WriteFailure`]; anti-entropy delivers the changes again.
     pub async fn merge(
         &self,
         changes: Vec<SignedChange>,
@@ -282,11 +284,11 @@ impl ReplicaHandle {
         self.bring(changes, relay, false, None).await
     }
 
-    /// As [`ReplicaHandle::merge`], for changes that a member pushed. None is taken where this node
-    /// does not hold what its floor rests on.
+    /// Like [`ReplicaHandle::merge`], for changes that a member pushed. None is accepted if this
+    /// node lacks changes below the sender's GC watermark.
     ///
     /// # Errors
-    /// [`WriteFailure`]; anti-entropy brings the changes again.
+    /// [`WriteFailure`]; anti-entropy delivers the changes again.
     pub(super) async fn merge_pushed(
         &self,
         changes: Vec<SignedChange>,
@@ -296,8 +298,8 @@ impl ReplicaHandle {
         self.bring(changes, relay, false, Some(push)).await
     }
 
-    /// As [`ReplicaHandle::merge`], for changes that are each a proof by itself. The roster takes
-    /// them in at once, even if other changes of their commits never come.
+    /// Like [`ReplicaHandle::merge`], for changes that are each a self-contained proof. The roster
+    /// applies them immediately, even if the rest of their commits never arrives.
     ///
     /// # Errors
     /// [`WriteFailure`].
@@ -321,7 +323,8 @@ impl ReplicaHandle {
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
-    /// Agrees to a cut with this node's signature, or says why not ([`Replica::agree`]).
+    /// Signs an acknowledgement of a GC proposal, or returns the reason for rejecting it
+    /// ([`Replica::agree`]).
     ///
     /// # Errors
     /// [`WriteFailure`].
@@ -331,9 +334,8 @@ impl ReplicaHandle {
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
-    /// Adds cuts to which all members have agreed ([`Replica::add`]); returns when they are on disk.
-    /// Answers whether this node could add all of them. A cut to which a member has not agreed is not
-    /// added.
+    /// Adds GC certificates ([`Replica::add`]) and waits until they are on disk. Returns whether
+    /// all were added. A certificate that lacks a member's acknowledgement is not added.
     ///
     /// # Errors
     /// [`WriteFailure`].
@@ -343,18 +345,18 @@ impl ReplicaHandle {
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
-    /// Takes over all that a member holds ([`Replica::returned`]); returns when it is on disk.
+    /// Resyncs from a member's full snapshot ([`Replica::returned`]) and waits until it is on disk.
     ///
     /// # Errors
-    /// [`WriteFailure`]; this node is as it was before.
+    /// [`WriteFailure`]; the replica is unchanged.
     pub async fn take_over(&self, holdings: Holdings) -> Result<(), WriteFailure> {
         let (reply, outcome) = oneshot::channel();
         self.ask(Request::TakeOver { holdings, reply }).await?;
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
-    /// Takes over what a peer has seen at the end of a session; returns when it is on disk. Answers
-    /// whether signatures proved all of it.
+    /// Merges a peer's version vector at the end of a session and waits until it is on disk.
+    /// Returns whether signatures proved every entry.
     ///
     /// # Errors
     /// [`WriteFailure`].
@@ -364,11 +366,11 @@ impl ReplicaHandle {
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
-    /// Forgets the history of the settings; returns how many changes that were, once they are
-    /// forgotten on this node's disk.
+    /// Discards the settings history. Returns the number of discarded changes once the result is on
+    /// disk.
     ///
     /// # Errors
-    /// [`WriteFailure`]; what was forgotten before stays so.
+    /// [`WriteFailure`]; changes discarded before the failure stay discarded.
     pub async fn compact(&self) -> Result<u64, WriteFailure> {
         let mut forgotten = 0;
         loop {
@@ -376,29 +378,29 @@ impl ReplicaHandle {
             self.ask(Request::Compact { reply }).await?;
             let step = outcome.await.map_err(|_| WriteFailure::Stopping)??;
             forgotten += step;
-            // Changes that others supersede meanwhile are not waited for.
+            // Do not wait for changes that are superseded in the meantime.
             if step < FORGOTTEN_MAX as u64 {
                 return Ok(forgotten);
             }
         }
     }
 
-    /// Waits a few seconds at most, after a session ended since another member was bringing much. Answers with whether
-    /// this peer may try again.
+    /// Waits a few seconds at most after a session was deferred by another member's large sync.
+    /// Returns whether `peer` may retry.
     pub async fn until_turn_of(&self, peer: NodeId) -> bool {
         self.bringing.until_turn_of(peer).await
     }
 
-    /// Lets the caller have this node return; none while another session does.
+    /// Acquires the permit for a full resync. Returns `None` while another session holds it.
     pub(super) fn return_turn(&self) -> Option<OwnedSemaphorePermit> {
         self.returning.clone().try_acquire_owned().ok()
     }
 
-    /// Looks at the replica. The writes of this node that the answer shows are on its disk when it
-    /// is given.
+    /// Runs a query on the replica. Any local write that the query saw is on disk before the result
+    /// is returned.
     ///
     /// # Errors
-    /// [`WriteFailure::Stopping`], or [`WriteFailure::Disk`] where a write that it had seen failed.
+    /// [`WriteFailure::Stopping`], or [`WriteFailure::Disk`] if a write that the query saw failed.
     pub async fn read<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Replica) -> T + Send + 'static,
@@ -414,8 +416,8 @@ impl ReplicaHandle {
         outcome.await.map_err(|_| WriteFailure::Stopping)?.map_err(WriteFailure::Disk)
     }
 
-    /// As [`ReplicaHandle::read`], without waiting for any commit: for a query that looks only at
-    /// what is on disk.
+    /// Like [`ReplicaHandle::read`], but does not wait for a commit. For queries that only read
+    /// durable state.
     ///
     /// # Errors
     /// [`WriteFailure::Stopping`].
@@ -425,7 +427,7 @@ impl ReplicaHandle {
     ) -> Result<T, WriteFailure> {
         let (reply, outcome) = oneshot::channel();
         let query: Query = Box::new(move |replica| {
-            // The caller may have hung up.
+            // The caller may have gone away.
             let _ = reply.send(query(replica));
             Box::new(|_| {})
         });
@@ -433,12 +435,12 @@ impl ReplicaHandle {
         outcome.await.map_err(|_| WriteFailure::Stopping)
     }
 
-    /// The views, as of the last commit.
+    /// Returns a watch on the views as of the last commit.
     pub fn views(&self) -> watch::Receiver<Views> {
         self.views.clone()
     }
 
-    /// The state of the replica, as of the last commit.
+    /// Returns a watch on the replica's summary as of the last commit.
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.progress.clone()
     }

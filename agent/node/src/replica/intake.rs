@@ -1,6 +1,6 @@
-//! Verifies what peers bring, so that no peer holds up this node by it: what is on disk already is not
-//! verified again, long work is done beside this node's own thread, and each peer has an allowance. A
-//! peer that goes beyond it is read more slowly.
+//! Verifies changes from peers without letting a peer stall this node. Changes that are already on
+//! disk are not verified again, large batches run on a blocking thread, and each peer has a token
+//! bucket. A peer that exceeds its rate is read more slowly.
 
 use std::collections::BTreeMap;
 use std::panic::resume_unwind;
@@ -19,24 +19,25 @@ use tokio::time::sleep;
 
 use super::error::{SyncError, WriteFailure};
 
-/// How many changes a peer may bring. To verify as many in a second as this allows in the long run
-/// takes a quarter of a processor.
+/// Per-peer rate limit, in changes. Verifying at the sustained rate takes a quarter of a CPU core.
 const ALLOWANCE: Allowance = Allowance { per_second: 5_000.0, burst: 200_000.0 };
 
-/// How many changes are verified at once: that takes some 10 ms where each is signed alone.
+/// Maximum number of changes verified per chunk. A chunk takes about 10 ms if each change is signed
+/// separately.
 const CHUNK_MAX: usize = 256;
 
-/// A peer that has used up more than this share of its allowance has all its changes looked up first.
+/// Fraction of its token bucket that a peer may use before all its changes are checked for
+/// duplicates first.
 const SPARING: f64 = 0.1;
 
-/// What peers may still bring, and the place where their changes are verified.
+/// Verifies changes from peers, with a rate limit per peer.
 pub(super) struct Intake {
     clock: Clock,
-    /// What is left of each peer's allowance. Whoever verifies for a peer holds it, so that no peer
-    /// waits for more than one chunk of each other one. Bounded by the roster.
+    /// Each peer's token bucket. Its lock is held during verification, so a peer waits for at most
+    /// one chunk of each other peer. Bounded by the roster.
     peers: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<Bucket>>>>,
     place: Semaphore,
-    /// The signatures of the latest small frames, whichever peer brought them.
+    /// Cache of the verified signatures of recent small frames, from any peer.
     pub(super) checked: Mutex<Checked>,
 }
 
@@ -55,8 +56,8 @@ impl Intake {
         self.clock.now().mono
     }
 
-    /// Waits until time has brought what the peer owes, and takes `count` more. Answers whether the
-    /// peer has used little of its allowance.
+    /// Waits until the peer's bucket is out of debt, then takes `count` tokens. Returns whether the
+    /// bucket is still nearly full.
     pub(super) async fn admit(&self, bucket: &mut Bucket, count: usize) -> bool {
         bucket.refill(ALLOWANCE, self.now());
         while !bucket.has_one() {
@@ -67,7 +68,7 @@ impl Intake {
         bucket.share(ALLOWANCE) > 1.0 - SPARING
     }
 
-    /// Verifies changes beside this node's own thread, a chunk at a time.
+    /// Verifies changes on a blocking thread, one chunk at a time.
     pub(super) async fn verify(
         &self,
         changes: Vec<ByteBuf>,
@@ -80,7 +81,7 @@ impl Intake {
             }
             let _place = self.place.acquire().await;
             if self.clock.is_simulated() {
-                // A second thread would make each run of a simulation another one.
+                // A second thread would make the simulation nondeterministic.
                 all.extend(verified(chunk)?);
                 yield_now().await;
                 continue;
@@ -105,7 +106,7 @@ mod tests {
     use crate::replica::verification::FEW;
     use crate::replica::{ReplicaHandle, memory};
 
-    /// Changes by a node of its own; `x` goes into each.
+    /// Returns `count` changes from another node, each of which sets a field to `x`.
     fn written(count: usize, x: i64) -> Vec<SignedChange> {
         let key = Keypair::from_seed([2; 32]);
         let mut replica = Replica::new(DataCenterId([1; 16]), key, Limits::default());
@@ -133,8 +134,8 @@ mod tests {
         Keypair::from_seed([n; 32]).node_id()
     }
 
-    /// A member that sent the same 6,000 changes again and again had each of them verified each time,
-    /// in the agent's one thread: it stood still for a second, and an honest node was called down.
+    /// Verifying 6,000 resent changes again would block the agent's only thread for a second, long
+    /// enough for a healthy node to be declared dead.
     #[tokio::test]
     async fn what_is_known_is_not_verified_again_and_another_change_of_that_number_is() {
         let here = serve(Clock::start());
@@ -143,7 +144,7 @@ mod tests {
         assert_eq!(first.new.len(), FEW + 1);
         assert!(here.merge(first.new, false).await.expect("the disk takes them"));
 
-        // The last byte of a body is of the actor; with it altered no signature holds.
+        // The last byte of a body belongs to the actor; altering it invalidates the signature.
         let altered = |bytes: ByteBuf| {
             let mut bytes = bytes.into_vec();
             *bytes.last_mut().expect("a change has bytes") ^= 1;

@@ -1,4 +1,4 @@
-//! Replicas that tests run without a disk.
+//! In-memory replicas for tests.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ impl Outlet for Nobody {
     fn tell_ended(&mut self, _: &[SignedChange]) {}
 }
 
-/// Runs a task over a replica whose changes are all committed, and returns the handle to it.
+/// Spawns a replica task for a fully committed replica and returns its handle.
 pub(crate) fn serve(replica: Replica, clock: Clock) -> ReplicaHandle {
     let receipts = Arc::new(Receipts::default());
     let (task, handle) = ReplicaTask::new(replica, Arc::new(NoDisk), |_| Nobody, receipts, clock);

@@ -1,7 +1,9 @@
-//! The replica as a task, and its exchange with other nodes. What this room promises: a change leaves
-//! this node, and a write is acknowledged, only after it is on disk. [`ReplicaTask`] owns the replica,
-//! [`ReplicaHandle`] asks the task, [`Views`] follow the replica, [`sync`] exchanges changes with
-//! members, and [`receipts`] count which nodes hold a change.
+//! The replica task and replication between nodes.
+//!
+//! Invariant: a change is sent to peers, and a write is acknowledged, only after it is on disk.
+//! [`ReplicaTask`] owns the replica, [`ReplicaHandle`] sends it requests, [`Views`] are snapshots
+//! derived from it, [`sync`] exchanges changes with members, and [`receipts`] tracks which nodes
+//! have stored a change.
 
 mod bringing;
 mod error;

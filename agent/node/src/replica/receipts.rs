@@ -1,4 +1,4 @@
-//! Keeps which nodes have a change on their disk, for callers that wait for that (`--wait`).
+//! Tracks which nodes have stored a change, for callers that wait for replication (`--wait`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,7 +8,7 @@ use peerage_types::id::NodeId;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-/// Which nodes have which of the changes that callers wait for.
+/// The replication receipts of the changes that callers are waiting for.
 #[derive(Debug, Default)]
 pub struct Receipts {
     /// For each change, how many callers wait for it, and which nodes sent a receipt.
@@ -17,12 +17,12 @@ pub struct Receipts {
     elsewhere: Mutex<Elsewhere>,
 }
 
-/// The changes that are known to be on the disk of some other node, whether that node is still
-/// there or not.
+/// Changes known to be stored on at least one other node, whether or not that node is still
+/// present.
 #[derive(Debug, Default)]
 struct Elsewhere {
     seen: Vector,
-    /// The digest that another node had in common with this one when they last agreed.
+    /// The digest that last matched another node's digest.
     agreed: Vec<u8>,
 }
 
@@ -36,12 +36,13 @@ impl Receipts {
         Expected { receipts: self.clone(), dots }
     }
 
-    /// Notes that a node has these changes on its disk.
+    /// Records that `node` has stored these changes.
     pub fn note(&self, node: NodeId, dots: impl IntoIterator<Item = Dot>) {
         let (mut waiting, mut elsewhere) = (self.waiting(), self.elsewhere());
         for dot in dots {
             waiting.entry(dot).and_modify(|(_, nodes)| _ = nodes.insert(node));
-            // A vector says "all up to", so a receipt that would leave a gap cannot be noted in it.
+            // A version vector covers a contiguous prefix, so it cannot record a receipt that would
+            // leave a gap.
             if elsewhere.seen.seen(&dot.writer) + 1 == dot.seq {
                 elsewhere.seen.raise(dot.writer, dot.seq);
             }
@@ -50,12 +51,13 @@ impl Receipts {
         self.came.notify_waiters();
     }
 
-    /// Whether anyone waits for receipts now.
+    /// Returns whether any caller is waiting for receipts.
     pub fn are_awaited(&self) -> bool {
         !self.waiting().is_empty()
     }
 
-    /// Notes that a node has all that a vector covers on its disk, and that it stands on this floor.
+    /// Records that `node` has stored everything that `vector` covers, and is at the GC watermark
+    /// `floor`.
     pub fn note_vector(&self, node: NodeId, vector: &Vector, floor: &Floor) {
         for (dot, (_, nodes)) in self.waiting().iter_mut() {
             if vector.covers(dot) || floor.has_closed(&dot.writer) {
@@ -69,17 +71,17 @@ impl Receipts {
         }
     }
 
-    /// Notes that another node holds the same as this one, by this digest.
+    /// Records that another node has the same digest as this one.
     pub fn note_agreement(&self, digest: &[u8]) {
         digest.clone_into(&mut self.elsewhere().agreed);
     }
 
-    /// Whether the last agreement was by this digest.
+    /// Returns whether `digest` is the one that last matched another node's.
     pub fn knows_agreement(&self, digest: &[u8]) -> bool {
         self.elsewhere().agreed == digest
     }
 
-    /// All changes that any other node was known to have on its disk.
+    /// Returns the version vector of all changes known to be stored on another node.
     pub fn seen_elsewhere(&self) -> Vector {
         self.elsewhere().seen.clone()
     }
@@ -89,13 +91,12 @@ impl Receipts {
     }
 
     fn waiting(&self) -> MutexGuard<'_, BTreeMap<Dot, (usize, BTreeSet<NodeId>)>> {
-        // Every update is one call that cannot panic half way, so the map behind a poisoned lock is
-        // sound.
+        // No update can panic halfway, so the map is consistent even if the lock is poisoned.
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The receipts of a write's changes, collected while this lives.
+/// A guard that collects the receipts for the changes of one write.
 #[derive(Debug)]
 pub struct Expected {
     receipts: Arc<Receipts>,
@@ -103,16 +104,16 @@ pub struct Expected {
 }
 
 impl Expected {
-    /// Whether there is no change to wait for.
+    /// Returns whether there is no change to wait for.
     pub fn is_empty(&self) -> bool {
         self.dots.is_empty()
     }
 
-    /// The nodes that sent a receipt of each of the changes so far.
+    /// Returns the nodes that have confirmed all of the changes so far.
     pub fn nodes(&self) -> BTreeSet<NodeId> {
         let waiting = self.receipts.waiting();
-        // The receipt of the last change comes last. While no node has sent it, the other changes
-        // are not looked at.
+        // Start with the last change, whose receipt arrives last. If no node has confirmed it, the
+        // other changes need no check.
         let mut sets = self.dots.iter().rev().filter_map(|dot| Some(&waiting.get(dot)?.1));
         let mut all = sets.next().cloned().unwrap_or_default();
         for nodes in sets {
@@ -124,8 +125,8 @@ impl Expected {
         all
     }
 
-    /// Waits until `enough` is true of the nodes that sent a receipt of each change, or until the
-    /// deadline; returns these nodes.
+    /// Waits until `enough` holds for the nodes that have confirmed all changes, or until the
+    /// deadline. Returns those nodes.
     pub async fn until(
         &self,
         deadline: Instant,
@@ -133,7 +134,7 @@ impl Expected {
     ) -> BTreeSet<NodeId> {
         loop {
             let mut came = std::pin::pin!(self.receipts.came.notified());
-            // Registered before the look, so that no receipt comes unnoticed in between.
+            // Register before checking, so that no wakeup is lost in between.
             came.as_mut().enable();
             let nodes = self.nodes();
             if enough(&nodes) || timeout_at(deadline, came).await.is_err() {

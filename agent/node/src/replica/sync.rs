@@ -1,5 +1,5 @@
-//! Brings replicas together: pushes what is new at once, takes in what others push, and runs the
-//! sessions of anti-entropy that repair what pushes missed.
+//! Replication: pushes new changes immediately, merges pushes from peers, and runs the anti-entropy
+//! sessions that repair what pushes missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,32 +27,33 @@ use crate::replica::receipts::Receipts;
 use crate::replica::verification::Brought;
 use crate::replica::{ReplicaHandle, Views, WriteFailure};
 
-/// How long a session waits for the peer's next frame.
+/// Timeout for the peer's next frame in a session.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a session waits for a peer that takes over all that this node holds.
+/// Timeout for a peer to apply this node's full snapshot.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How long a change that was pushed may wait for another one that is on its way.
+/// Maximum time that a pushed change waits for a dependency that is still in flight.
 const OVERTAKEN_MAX: Duration = Duration::from_secs(1);
 
-/// How many bytes this node takes over from a peer at most when it returns.
+/// Maximum size of a snapshot received in a full resync, in bytes.
 const HOLDINGS_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// How many bytes of changes may wait until the end of a session for others that they need.
+/// Maximum bytes of changes deferred to the end of a session because their dependencies are
+/// missing.
 const LATE_BYTES_MAX: usize = 128 * 1024 * 1024;
 
-/// How many frames of a session may be verified and wait for their merge.
+/// Maximum number of verified frames per session that wait to be merged.
 const FRAMES_AHEAD: usize = 4;
 
-/// Where frames for peers are queued.
+/// A queue of outgoing frames for peers.
 pub trait Outbox: Send + Sync + 'static {
-    /// Queues a frame for a peer, dialling it if need be. Never blocks. If the peer cannot be
-    /// reached, the frame is lost, and a session repairs that.
+    /// Queues a frame for a peer, dialling it if necessary. Never blocks. If the peer is
+    /// unreachable the frame is dropped, and anti-entropy repairs the loss.
     fn enqueue(&self, peer: NodeId, frame: Bytes);
 }
 
-/// Pushes what this node committed.
+/// Pushes committed changes to other members.
 pub struct Pusher<B> {
     me: NodeId,
     outbox: Arc<B>,
@@ -63,7 +64,7 @@ pub struct Pusher<B> {
 }
 
 impl<B: Outbox> Pusher<B> {
-    /// A pusher of this node, to the members of a roster.
+    /// Creates a pusher that sends from `me` to the members of the roster in `views`.
     pub fn new(
         me: NodeId,
         outbox: Arc<B>,
@@ -75,20 +76,19 @@ impl<B: Outbox> Pusher<B> {
         Self { me, outbox, others, views, kept, rng: StdRng::seed_from_u64(seed) }
     }
 
-    /// Queues changes for the members that this node is to send them to. `floor` is the id of the
-    /// floor on which this node stands.
+    /// Queues changes for this node's push targets. `floor` is the id of this node's GC watermark.
     pub fn push(&mut self, changes: &[SignedChange], receipt: bool, floor: u64) {
         let mut gone = Vec::new();
         if self.views.has_changed().unwrap_or(false) {
             let roster = &self.views.borrow_and_update().roster;
             let now = roster.others(self.me).collect();
-            // A node that has just left or was removed is sent these changes too, so that it hears
-            // of its end.
+            // Also send to nodes that just left or were removed, so that they learn that their
+            // membership ended.
             gone = std::mem::replace(&mut self.others, now);
             gone.retain(|node| !roster.is_current(node));
         }
-        // A node that waits for receipts sends to every member itself: a member passes on no change
-        // that it knows already, and a change that is passed on asks for no receipt.
+        // If receipts are needed, send to every member directly: members do not forward changes
+        // that they already know, and forwarded changes do not request a receipt.
         let (mut told, relay) = match receipt {
             true => (self.others.clone(), false),
             false => targets(&self.others, &self.kept.borrow(), &mut self.rng),
@@ -103,11 +103,10 @@ impl<B: Outbox> Pusher<B> {
     }
 }
 
-/// Takes in one frame of a peer's push stream, as node `me`. Returns when its changes are on this
-/// node's disk.
+/// Handles one frame of a peer's push stream on node `me`. Returns once its changes are on disk.
 ///
 /// # Errors
-/// [`SyncError`]; the frame came to nothing.
+/// [`SyncError`]; the frame had no effect.
 pub async fn take_push<B: Outbox>(
     me: NodeId,
     from: NodeId,
@@ -122,8 +121,8 @@ pub async fn take_push<B: Outbox>(
             let Brought { dots, new } = replica.look_through(from, changes).await?;
             let mut owed: BTreeMap<NodeId, Vec<Dot>> = BTreeMap::new();
             for dot in dots.iter().filter(|_| receipt) {
-                // The node that pushes may wait for a change that another node wrote: it wrote what
-                // stood there already.
+                // The sender may be waiting for another node's change, if its own write repeated
+                // the existing value.
                 for node in BTreeSet::from([dot.writer.node, from]) {
                     owed.entry(node).or_default().push(*dot);
                 }
@@ -136,7 +135,7 @@ pub async fn take_push<B: Outbox>(
                     && (replica.merge_pushed(new, relay, push).await?
                         || !owed.is_empty() && soon(replica, kept).await);
                 if !comes {
-                    // A session brings what is missing, so no receipt is sent yet.
+                    // Send no receipt yet; anti-entropy will deliver the missing changes.
                     return Ok(());
                 }
             }
@@ -148,8 +147,8 @@ pub async fn take_push<B: Outbox>(
     Ok(())
 }
 
-/// Whether the replica gets into a state that it is about to reach, because what leads there comes over
-/// another connection at this moment.
+/// Waits briefly for `is_reached` to hold, because the changes that it needs may be in flight on
+/// another connection. Returns whether it holds.
 async fn soon(
     replica: &ReplicaHandle,
     is_reached: impl Fn(&Replica) -> bool + Clone + Send + 'static,
@@ -168,25 +167,26 @@ async fn soon(
     timeout(OVERTAKEN_MAX, reaching).await.unwrap_or(false)
 }
 
-/// What a session did.
+/// The result of an anti-entropy session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SessionReport {
     /// Changes sent.
     pub sent: usize,
-    /// Changes received, known or not.
+    /// Changes received, including duplicates.
     pub received: usize,
-    /// Whether this node returned: it took over all that the peer holds, and the peer has not heard
-    /// yet what only this node has.
+    /// Whether this node did a full resync from the peer's snapshot. If so, the peer has not yet
+    /// received the changes that only this node has.
     pub returned: bool,
-    /// Whether the peer said that it has seen more than signatures show. That part was not believed.
+    /// Whether the peer's version vector claimed more than signatures prove. The unproven part was
+    /// ignored.
     pub claims_more: bool,
 }
 
-/// Runs one session on a stream, the same on both sides. `stands` tells whether the other members stand
-/// on the floor of that id, too.
+/// Runs one anti-entropy session on a stream. Both sides run the same code. `stands` checks whether
+/// the other members confirm the GC watermark with the given id.
 ///
 /// # Errors
-/// [`SyncError`]; what was merged before stays, and the next session does the rest.
+/// [`SyncError`]; changes merged so far are kept, and the next session syncs the rest.
 pub async fn session<S, R>(
     peer: NodeId,
     mut send: S,
@@ -214,13 +214,13 @@ where
         let told = cuts.clone();
         let lost = move |replica: &Replica| told.iter().any(|agreed| replica.has_lost(agreed));
         has_lost = replica.read(lost).await?;
-        // What this node cannot add, it takes over below.
+        // If the certificates cannot be added, a full resync follows below.
         replica.add(cuts).await?;
         ours = stand(replica).await?;
         theirs = compare(&mut send, &mut recv, &ours).await?;
     }
     let returns = ours.floor < theirs.floor;
-    // What this node would lose by returning to a floor that the peer made up, nobody could bring back.
+    // Resyncing to a forged GC watermark would lose data irrecoverably.
     if returns && !has_lost && !stands(theirs.floor.id).await {
         return Err(SyncError::Alone);
     }
@@ -237,7 +237,7 @@ where
     let parts = parts.filter(|_| ours.repairs_parts(&theirs));
     let brings_much = !returns && ours.is_far_behind(&theirs);
     let _bringing = replica.bringing.begin(peer, brings_much).ok_or(SyncError::Brought)?;
-    // Each return takes over all that a member holds: one at a time is enough.
+    // A resync transfers a member's whole state, so one at a time is enough.
     let _turn = match returns {
         true => Some(replica.return_turn().ok_or(SyncError::Moved)?),
         false => None,
@@ -283,7 +283,7 @@ where
         };
         let kept = replica.read(|replica| replica.durable_vector().clone()).await?;
         let _ = kept_here.send(kept);
-        // A peer that returns has to verify and to store everything first.
+        // A peer that resyncs must first verify and store the whole snapshot.
         let patience = if ours.floor > theirs.floor { RETURN_TIMEOUT } else { FRAME_TIMEOUT };
         match read_within(&mut recv, patience).await? {
             SyncFrame::Kept(vector) => {
@@ -298,7 +298,7 @@ where
     Ok(SessionReport { sent, received, returned: returns, claims_more: !is_proven })
 }
 
-/// What this node has on disk, to tell a peer.
+/// Returns the summary of this node's durable state to send to a peer.
 async fn stand(replica: &ReplicaHandle) -> Result<Have, WriteFailure> {
     let have = |replica: &Replica| Have {
         vector: replica.durable_vector().clone(),
@@ -309,7 +309,7 @@ async fn stand(replica: &ReplicaHandle) -> Result<Have, WriteFailure> {
     replica.read(have).await
 }
 
-/// Tells the peer what this node has, and hears what the peer has.
+/// Exchanges state summaries with the peer and returns the peer's.
 async fn compare<S, R>(send: &mut S, recv: &mut R, ours: &Have) -> Result<Have, SyncError>
 where
     S: AsyncWrite + Unpin,
@@ -321,7 +321,7 @@ where
     }
 }
 
-/// Sends a frame while the peer's comes: if both sides first sent all of a long one, neither could.
+/// Sends a frame while reading the peer's. Sending first could deadlock if both frames are large.
 async fn exchange<S, R>(
     send: &mut S,
     recv: &mut R,
@@ -335,7 +335,7 @@ where
     Ok(theirs)
 }
 
-/// Takes over all that the peer holds.
+/// Receives and applies the peer's full snapshot. Returns the number of changes received.
 async fn take_over<R: AsyncRead + Unpin>(
     peer: NodeId,
     recv: &mut R,
@@ -366,8 +366,8 @@ async fn take_over<R: AsyncRead + Unpin>(
         return Err(SyncError::Abridged);
     }
     replica.take_over(holdings).await?;
-    // Another cut may have brought this node as far meanwhile: then nothing was taken over, and the
-    // peer must not count on it.
+    // A concurrent GC round may have advanced this node just as far. The snapshot was then not
+    // applied, and the peer must not assume that it was.
     let has_all = move |replica: &Replica| {
         let (durable, floor) = (replica.durable_vector(), replica.stored_floor());
         vector.iter().all(|(writer, seq)| durable.seen(writer) >= *seq || floor.has_closed(writer))
@@ -375,14 +375,14 @@ async fn take_over<R: AsyncRead + Unpin>(
     if replica.read(has_all).await? { Ok(received) } else { Err(SyncError::Moved) }
 }
 
-/// Merges what the peer brings. Answers with how many changes came, and whether signatures proved all that
-/// the peer says it has seen.
+/// Merges the peer's changes. Returns the number received, and whether signatures proved the peer's
+/// whole version vector.
 async fn receive<R: AsyncRead + Unpin>(
     peer: NodeId,
     recv: &mut R,
     replica: &ReplicaHandle,
 ) -> Result<(usize, bool), SyncError> {
-    // While changes are merged and put on disk, the next ones come and are verified.
+    // Pipeline: read and verify the next frames while earlier ones are merged and stored.
     let (verified, waiting) = mpsc::channel(FRAMES_AHEAD);
     let reading = async move {
         let mut received = 0;
@@ -398,24 +398,24 @@ async fn receive<R: AsyncRead + Unpin>(
             }
         }
     };
-    // What was verified is merged also where the session breaks off.
+    // Verified changes are merged even if the session breaks off.
     let (read, untaken) = tokio::join!(reading, merge_all(waiting, replica));
     let (Untaken { late, flooding }, (received, seen)) = (untaken?, read?);
-    // By now all that belongs to these changes is here, or the peer left it out.
+    // All dependencies of these changes have arrived by now, unless the peer omitted them.
     if !late.is_empty() && !replica.merge(late, false).await? {
         return Err(SyncError::Abridged);
     }
-    // There may be room by now, but what was not taken must not count as seen.
+    // Quota may be free again by now, but rejected changes must not be marked as seen.
     let taken = seen.vector.iter().filter(|(writer, _)| !flooding.contains(*writer));
     let vector = Vec::from_iter(taken.map(|(writer, seq)| (*writer, *seq))).into();
     Ok((received, replica.absorb(Seen { vector, ..seen }).await?))
 }
 
-/// What a session brought, and the replica did not take.
+/// Changes from a session that the replica did not accept.
 struct Untaken {
-    /// Changes that wait for others which they need.
+    /// Changes whose dependencies are missing.
     late: Vec<SignedChange>,
-    /// Writers that wrote far too much. That is not the peer's fault.
+    /// Writers that are far over their quota. This is not the peer's fault.
     flooding: BTreeSet<Writer>,
 }
 
@@ -518,7 +518,7 @@ mod tests {
         written.change.expect("it says something new")
     }
 
-    /// A push of a new kind, or a session with a new frame, was once a breach of the protocol.
+    /// An unknown kind of push or session frame must not count as a protocol violation.
     #[tokio::test]
     async fn what_only_a_newer_version_says_is_told_so_and_is_no_fault_of_the_peer() {
         #[derive(serde::Serialize)]
@@ -546,8 +546,8 @@ mod tests {
         }
     }
 
-    /// `settings set --wait all` with a value that another node had set before waited in vain,
-    /// since the receipts all went to that other node.
+    /// `settings set --wait all` with a value that another node had already set would time out if
+    /// the receipts went only to that node.
     #[tokio::test]
     async fn who_waits_for_a_change_that_another_wrote_gets_the_receipts_too() {
         let [me, writer, waiting] = [1, 2, 3].map(|n| key(n).node_id());
@@ -570,8 +570,8 @@ mod tests {
         assert_eq!(sent, expected);
     }
 
-    /// Above 64 members, only a few members are sent a write, and pass it on. Members that got it
-    /// from those sent no receipt, so `--wait majority` was never reached.
+    /// Above 64 members a write is pushed to a few members, which forward it. Forwarded changes
+    /// produce no receipt, so `--wait majority` needs a direct push to everyone.
     #[tokio::test]
     async fn where_receipts_are_wanted_every_member_is_asked_however_many_there_are() {
         let mut founder = replica(1);

@@ -1,7 +1,8 @@
-//! The task that owns the replica: it hands what is asked to the [`Desk`], which decides, and carries
-//! out what the desk answers: commits first, and only then publishes, pushes, acknowledges and tells.
+//! The task that owns the replica. It feeds requests to the [`Desk`] and executes its outputs: it
+//! commits first, and only then publishes, pushes, acknowledges and notifies watchers.
 //!
-//! The task waits for the disk, and briefly for more to commit, but never for a peer: what it sends goes into queues that never block.
+//! The task waits for the disk, and briefly for more writes to group into a commit, but never for a
+//! peer: outgoing messages go into non-blocking queues.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -21,32 +22,32 @@ use super::intake::Intake;
 use super::views::Views;
 use crate::replica::receipts::Receipts;
 
-/// How many requests may wait for the replica before callers are held up.
+/// Capacity of the request queue. Callers block when it is full.
 const REQUESTS_MAX: usize = 1024;
 
-/// What keeps the replica's commits.
+/// Durable storage for the replica's commits.
 pub trait Disk: Send + Sync + 'static {
-    /// Puts a commit on disk, all of it or nothing.
+    /// Stores a commit atomically.
     fn commit(&self, commit: &Commit) -> impl Future<Output = Result<(), Arc<str>>> + Send;
 
-    /// The replica that the disk holds: what the task goes on from after a failed commit.
+    /// Loads the replica from disk. The task continues from it after a failed commit.
     fn reload(&self) -> impl Future<Output = Result<Replica, Arc<str>>> + Send;
 }
 
-/// Where the task sends what was committed.
+/// The destination for committed changes: peers and local watchers.
 pub trait Outlet: Send + 'static {
-    /// Pushes changes to other nodes; with `receipt` they say when they have them on disk. `floor` is
-    /// the id of the floor on which this node stands. Never blocks.
+    /// Pushes changes to other nodes. With `receipt`, they confirm once they have stored them.
+    /// `floor` is the id of this node's GC watermark. Never blocks.
     fn push(&mut self, changes: &[SignedChange], receipt: bool, floor: u64);
 
-    /// Tells the watchers on this node.
+    /// Notifies local watchers of changes.
     fn tell(&mut self, changes: &[SignedChange]);
 
-    /// Tells the watchers on this node that trials ended which nobody had confirmed.
+    /// Notifies local watchers of trials that expired without confirmation.
     fn tell_ended(&mut self, trials: &[SignedChange]);
 }
 
-/// The task's state.
+/// The task that owns the replica.
 pub struct ReplicaTask<D, O> {
     desk: Desk<Deferred>,
     disk: Arc<D>,
@@ -56,16 +57,18 @@ pub struct ReplicaTask<D, O> {
     requests: mpsc::Receiver<Request>,
     views: watch::Sender<Views>,
     progress: watch::Sender<Progress>,
-    /// What watchers were told before its commit ended. The views follow it afterwards.
+    /// Changes reported to watchers before their commit finished. The views are updated after the
+    /// commit.
     early: Vec<SignedChange>,
     pacing: Pacing,
-    /// The changes that wait to be pushed, and the id of the floor on which they were committed.
+    /// Changes batched for the next push, and the id of the GC watermark at which they were
+    /// committed.
     bundle: (Bundle, u64),
 }
 
 impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
-    /// The task over a replica that the disk holds, and the handle to it. The outlet is made with
-    /// the views.
+    /// Creates the task and its handle for a replica loaded from disk. `outlet` builds the outlet
+    /// from the views.
     pub fn new(
         replica: Replica,
         disk: Arc<D>,
@@ -104,10 +107,10 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         (task, handle)
     }
 
-    /// Serves until every handle is gone.
+    /// Serves requests until all handles are dropped.
     ///
     /// # Errors
-    /// When the disk fails and cannot even be read again.
+    /// If a commit fails and the replica cannot be reloaded from disk.
     pub async fn run(mut self) -> Result<(), Arc<str>> {
         let mut gathered = Vec::with_capacity(GROUP_MAX);
         while self.gather(&mut gathered).await {
@@ -132,7 +135,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         Ok(())
     }
 
-    /// Waits for requests and decides on them. `false` when nobody is left to ask.
+    /// Waits for requests and handles them. Returns `false` once all handles are dropped.
     async fn gather(&mut self, gathered: &mut Vec<Request>) -> bool {
         let due = self.desk.overdue_at().into_iter().chain(self.bundle.0.due()).min();
         let wait = due.map(|due| due.saturating_sub(self.clock.now().mono));
@@ -141,13 +144,13 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                 self.decide(gathered);
                 some > 0
             }
-            // `next` asks the desk then, tells what is overdue, and pushes what is due.
+            // The caller then runs `next`, which reports overdue changes and sends due pushes.
             () = after(wait) => true,
         }
     }
 
-    /// What is to be done next. Changes that have waited too long by now for the rest of their
-    /// commit are told without it.
+    /// Returns the pipeline's next output. Changes that timed out waiting for the rest of their
+    /// commit are reported without it.
     async fn next(&mut self, gathered: &mut Vec<Request>) -> Option<Next<Deferred>> {
         self.linger(gathered).await;
         self.pacing.begin(self.clock.now().mono);
@@ -159,8 +162,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         self.desk.proceed()
     }
 
-    /// Pushes what is due, tells watchers what need not wait for the disk, and decides on more requests while
-    /// the commit may wait.
+    /// Runs the group-commit delay: sends due pushes, notifies watchers of changes that need not
+    /// wait for the disk, and handles more requests.
     async fn linger(&mut self, gathered: &mut Vec<Request>) {
         let since = self.clock.now().mono;
         loop {
@@ -184,7 +187,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         }
     }
 
-    /// Commits, and meanwhile decides on the requests that come in.
+    /// Stores a commit, and handles incoming requests in the meantime.
     async fn commit(
         &mut self,
         commit: &Commit,
@@ -209,7 +212,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         }
     }
 
-    /// Decides on requests, in the order in which they came.
+    /// Handles requests in arrival order.
     fn decide(&mut self, gathered: &mut Vec<Request>) {
         for request in gathered.drain(..) {
             self.decide_one(request);
@@ -220,7 +223,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         match request {
             Request::Transact { .. } => {}
             Request::Merge { push: Some(Push { receipt: false, .. }), .. } => self.pacing.push(),
-            // A read hurries, too: what it shows should still be there after a stop.
+            // A read also ends the group-commit delay, because what it returns should survive a
+            // stop.
             _ => self.pacing.hurry(),
         }
         let (desk, now) = (&mut self.desk, self.clock.now());
@@ -287,7 +291,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         }
     }
 
-    /// Decides on what to write, and writes it.
+    /// Runs the decision closure and writes its edits.
     fn transact(
         &mut self,
         decision: Decision,
@@ -308,7 +312,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         Ok(Some(Acknowledged { written, receipts }))
     }
 
-    /// Publishes, pushes, acknowledges and tells what is on disk now, in this order.
+    /// Publishes views, pushes changes, acknowledges writes and notifies watchers after a commit,
+    /// in that order.
     fn speak(&mut self, speech: Speech<Deferred>) {
         let Speech { news, ended, push, ask, replies, stored, anew } = speech;
         let (replica, early) = (self.desk.replica(), std::mem::take(&mut self.early));
@@ -318,8 +323,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             false => self.views.borrow().after(replica, changed),
         };
         let floor = replica.stored_floor().mark().id;
-        // What waits leaves before the views change: a member that this commit removes is sent the
-        // first push after that, which must have its removal.
+        // Flush the batch before the views change. A member removed by this commit only gets the
+        // first push after that, which must contain its removal.
         if !ask.is_empty() || floor != self.bundle.1 {
             self.push_bundle();
             self.bundle.1 = floor;
@@ -366,9 +371,9 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         });
     }
 
-    /// Tells all who waited that the disk failed, and goes on from the replica that the disk holds.
+    /// Fails all pending requests with the disk error, then continues from the replica on disk.
     async fn fail(&mut self, cause: Arc<str>) -> Result<(), Arc<str>> {
-        // The failure is told as a notice, and to each caller that waited.
+        // The failure is already reported as a notice and to each waiting caller.
         debug!(%cause, "a commit failed; nothing of it holds");
         let outcome = Err(cause);
         self.desk.failed().into_iter().for_each(|reply| reply(&outcome));
@@ -384,7 +389,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     }
 }
 
-/// Draws the incarnation of a new writer.
+/// Generates a random incarnation for a new writer.
 pub(crate) fn incarnation() -> u64 {
     Writer::tagged_incarnation(rand::random())
 }
@@ -398,7 +403,7 @@ fn acknowledgement<T: Send + 'static>(
     })
 }
 
-/// Returns after this time; never if there is none.
+/// Sleeps for `wait`, or forever if it is `None`.
 async fn after(wait: Option<Duration>) {
     match wait {
         Some(wait) => sleep(wait).await,
@@ -441,8 +446,8 @@ mod tests {
         memory::serve(replica, Clock::start())
     }
 
-    /// Two admissions that had looked at the roster before either was written took the same name. A
-    /// lock kept them apart, but only where both callers took it.
+    /// Two concurrent admissions must not both see the old roster and take the same name, and
+    /// callers must not need a lock for that.
     #[tokio::test]
     async fn of_two_that_decide_at_once_the_second_sees_what_the_first_decided() {
         let (replica, taken): (_, NodeName) = (serve(), "pve-1".parse().unwrap());
@@ -486,7 +491,7 @@ mod tests {
         assert!(answer == 7 && acknowledged.written.is_empty() && !views.has_changed().unwrap());
     }
 
-    /// A disk on which each commit takes so long that a bundle waits longer than the next commit.
+    /// A disk so slow that a push batch waits longer than the next commit takes.
     struct Slow;
 
     impl Disk for Slow {
@@ -500,7 +505,7 @@ mod tests {
         }
     }
 
-    /// The paths of each push, and how many members the views showed then.
+    /// The paths in a push, and the number of members in the views at that time.
     type Pushed = (Vec<String>, usize);
 
     struct Recorder(watch::Receiver<Views>, mpsc::UnboundedSender<Pushed>);
@@ -523,7 +528,7 @@ mod tests {
 
     const OTHER: NodeId = NodeId([2; 32]);
 
-    /// A node with one other member, whose write of `x/waits` waits in a bundle.
+    /// Returns a node with one other member, whose write to `x/waits` is waiting in a push batch.
     async fn with_a_bundle() -> (ReplicaHandle, mpsc::UnboundedReceiver<Pushed>) {
         let key = Keypair::from_seed([1; 32]);
         let replica = Replica::new(DataCenterId([1; 16]), key, Limits::default());
@@ -560,7 +565,7 @@ mod tests {
         assert_eq!(pushes.try_recv().unwrap().0, ["x/waits"]);
     }
 
-    /// A member that is out gets one more push, and no further one.
+    /// A removed member gets exactly one more push.
     #[tokio::test(start_paused = true)]
     async fn the_first_push_without_a_member_has_its_removal_also_where_a_bundle_waited() {
         for receipt in [false, true] {

@@ -10,24 +10,24 @@ use serde_bytes::ByteBuf;
 use super::error::SyncError;
 use super::handle::ReplicaHandle;
 
-/// So few changes are verified on this node's own thread: another thread would begin later than this
-/// one is done, since the changes of one commit share a signature.
+/// Maximum number of changes verified inline. The changes of one commit share a signature, so this
+/// is faster than a handoff to another thread.
 pub(super) const FEW: usize = 64;
 
-/// What a peer brought.
+/// The changes received from a peer, after verification.
 #[derive(Debug, Default)]
 pub(super) struct Brought {
-    /// All of it.
+    /// The dots of all received changes.
     pub(super) dots: Vec<Dot>,
-    /// The changes that this node's disk did not hold, verified.
+    /// The verified changes that were not already on disk.
     pub(super) new: Vec<SignedChange>,
 }
 
 impl ReplicaHandle {
-    /// Verifies the changes that a peer brings, except those that are on this node's disk already.
+    /// Verifies changes from a peer, skipping those that are already on disk.
     ///
     /// # Errors
-    /// [`SyncError`]: the peer is broken or lies, and nothing of all this is taken.
+    /// [`SyncError`] if the peer is faulty or malicious. None of the changes is accepted.
     pub(super) async fn look_through(
         &self,
         peer: NodeId,
@@ -43,7 +43,8 @@ impl ReplicaHandle {
         }
         let look_up = move |replica: &Replica| {
             let stored = |bytes: &ByteBuf| Glance::at(bytes).filter(|it| replica.has_stored(it));
-            // An honest peer brings changes in their order. If both ends are new, looking at the rest does not pay.
+            // An honest peer sends changes in order. If the first and last are new, looking up the
+            // rest is not worthwhile.
             let mut ends = changes.first().into_iter().chain(changes.last());
             if is_sparing && ends.all(|bytes| stored(bytes).is_none()) {
                 return (Vec::new(), changes);
@@ -63,10 +64,10 @@ impl ReplicaHandle {
         Ok(Brought { dots, new })
     }
 
-    /// Verifies all changes that a peer brings.
+    /// Verifies all changes from a peer.
     ///
     /// # Errors
-    /// As [`look_through`](Self::look_through).
+    /// As for [`look_through`](Self::look_through).
     pub(super) async fn verify(
         &self,
         peer: NodeId,

@@ -1,7 +1,8 @@
-//! Views: values that are read out of the replica's documents and follow them, such as the roster.
+//! Materialized views: values derived from the replica's documents and updated incrementally, such
+//! as the roster.
 //!
-//! All views are published together, as of one commit, so that no reader sees the members of one
-//! moment and the rights of another.
+//! All views are published together as of one commit, so that a reader never combines the members
+//! of one commit with the permissions of another.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,16 +15,16 @@ use peerage_model::approval;
 use peerage_model::certs::Catalog;
 use peerage_model::guests::Marks;
 
-/// A value that is read out of documents.
+/// A value derived from documents.
 pub trait View: PartialEq + Sized {
-    /// Whether the view reads the document at this path.
+    /// Returns whether the view depends on the document at `path`.
     fn reads(path: &Path) -> bool;
 
-    /// Reads the view out of the replica.
+    /// Builds the view from the replica.
     fn of(replica: &Replica) -> Self;
 
-    /// The view after the documents at these paths have changed. The view [`reads`](Self::reads)
-    /// each of them.
+    /// Returns the view updated for the `changed` documents. The view [`reads`](Self::reads) each
+    /// of them.
     fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self;
 }
 
@@ -105,20 +106,20 @@ impl View for Marks {
 /// All views, as of one commit. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Views {
-    /// The members, and the invitations.
+    /// Members and invitations.
     pub roster: Arc<Roster>,
-    /// Who may do what.
+    /// The access control policy.
     pub access: Arc<Access>,
-    /// The epochs of secrets.
+    /// The key epochs for sealed secrets.
     pub epochs: Arc<Epochs>,
     /// The certificates.
     pub certs: Arc<Catalog>,
-    /// The tags, and the nodes in maintenance.
+    /// Tags, and the nodes in maintenance.
     pub marks: Arc<Marks>,
 }
 
 impl Views {
-    /// Reads all views.
+    /// Builds all views from the replica.
     pub fn of(replica: &Replica) -> Self {
         Self {
             roster: Arc::new(View::of(replica)),
@@ -129,7 +130,7 @@ impl Views {
         }
     }
 
-    /// The views after the documents at these paths have changed. What did not change is shared.
+    /// Returns the views updated for the `changed` documents. Unchanged views are shared.
     pub fn after<'p>(
         &self,
         replica: &Replica,
@@ -144,7 +145,7 @@ impl Views {
         }
     }
 
-    /// Whether nothing differs from the views `before`, of which these were made.
+    /// Returns whether all views are shared with `before`, from which they were derived.
     pub(super) fn are(&self, before: &Self) -> bool {
         Arc::ptr_eq(&self.roster, &before.roster)
             && Arc::ptr_eq(&self.access, &before.access)

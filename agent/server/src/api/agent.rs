@@ -1,4 +1,4 @@
-//! The agent that front ends ask.
+//! The shared state of the API handlers.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,39 +15,39 @@ use tokio::sync::Semaphore;
 
 use super::{Answer, Form, Reply, Serve, Sight, admit_operation};
 
-/// How many lists are gathered from all members at once: each takes a session of every member.
+/// Maximum number of concurrent fan-out queries. Each uses a session on every member.
 const GATHERED_MAX: usize = 8;
 
-/// How many backups are made and sent at once: each takes as much of the disk as the journal.
+/// Maximum number of concurrent backups. Each needs as much disk space as the journal.
 const BACKUPS_AT_ONCE: usize = 2;
 
-/// What the operations of one node are served with.
+/// The services of one node that the API handlers use.
 #[derive(Clone)]
 pub struct Agent {
     pub(super) node: Arc<Node>,
     pub(super) links: LinksHandle,
     pub(super) sign_in: SignIn,
     pub(super) web: WebStanding,
-    /// What brings the settings to the programs of this host.
+    /// Applies the settings to the programs on this host.
     pub(super) programs: Programs,
     pub(super) certs: Certs,
     pub(super) guests: Guests,
-    /// The turns for lists that are gathered from all members.
+    /// Limits concurrent fan-out queries to all members.
     pub(super) gathering: Arc<Semaphore>,
-    /// The turns for backups.
+    /// Limits concurrent backups.
     pub(super) backing_up: Arc<Semaphore>,
 }
 
-/// Where this node serves its pages, and the api over HTTPS.
+/// The state of the HTTPS listener, which serves the web UI and the API.
 #[derive(Clone)]
 pub enum WebStanding {
-    /// Nowhere: it is turned off.
+    /// Disabled in the configuration.
     Off,
-    /// Nowhere, for this reason.
+    /// Failed to start, with the reason.
     Failed(String),
-    /// Here.
+    /// Listening.
     Serving {
-        /// The TCP address. Where it is `0.0.0.0` or `[::]`, all addresses of the node are meant.
+        /// The TCP address. `0.0.0.0` or `[::]` means all addresses of the node.
         address: SocketAddr,
         /// The certificate.
         certificate: WebCertificate,
@@ -55,8 +55,7 @@ pub enum WebStanding {
 }
 
 impl Agent {
-    /// The operations of this node, with its links, and with what brings the settings to programs, for those whom
-    /// `sign_in` recognises.
+    /// Creates the handler state from the node's services. `sign_in` authenticates callers.
     pub fn new(
         node: Arc<Node>,
         links: LinksHandle,
@@ -71,27 +70,27 @@ impl Agent {
         Self { node, links, sign_in, web, programs, certs, guests, gathering, backing_up }
     }
 
-    /// The id of this node.
+    /// Returns the ID of this node.
     pub fn id(&self) -> String {
         self.node.id().to_string()
     }
 
-    /// The time by this node's clock, in milliseconds since 1970.
+    /// Returns this node's wall-clock time, in Unix milliseconds.
     pub fn now_ms(&self) -> u64 {
         self.node.now().wall_ms
     }
 
-    /// The names of this node and of its Data Center.
+    /// Returns the names of this node and of its cluster.
     pub fn names(&self) -> (String, Option<String>) {
         let membership = self.node.membership();
         let datacenter = membership.map(|membership| membership.roster().datacenter_name.clone());
         (self.node.name(), datacenter)
     }
 
-    /// Serves an operation where the caller may ask for it.
+    /// Authorizes an operation, then runs it.
     ///
     /// # Errors
-    /// Those of [`admit_operation`] and of the operation.
+    /// Any error of [`admit_operation`] or of the operation.
     pub async fn admitted<O>(&self, caller: &Caller, request: O) -> Answer<Reply<O>>
     where
         O: Operation<Answer: Form>,
@@ -101,18 +100,18 @@ impl Agent {
         self.serve(caller, request).await
     }
 
-    /// Returns what a caller may see now.
+    /// Returns the visibility filter for the caller's current privileges.
     pub(super) fn sight(&self, caller: &Caller) -> Sight {
         Sight::new(self.sign_in.rights().policy_for(caller), Arc::new(caller.clone()))
     }
 
-    /// Finds out who a caller is.
+    /// Returns the service that authenticates callers.
     pub fn sign_in(&self) -> &SignIn {
         &self.sign_in
     }
 }
 
-/// Runs work that must be finished once it is begun, also when the caller hangs up.
+/// Runs `work` in its own task, so that it completes even if the caller disconnects.
 pub(super) async fn to_the_end<T: Send + 'static>(
     work: impl Future<Output = Answer<T>> + Send + 'static,
 ) -> Answer<T> {

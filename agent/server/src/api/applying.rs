@@ -62,16 +62,17 @@ async fn apply(node: &Node, sight: &Sight, request: ApplyDocuments) -> Answer<Ap
     Ok(Applied { changes, ..applied(done, dry_run, wait, sight) })
 }
 
-/// Returns the path of a changed document for the answer. The caller did not name pruned ones.
+/// Returns the path to report for a changed document. Pruned paths are redacted if necessary,
+/// because the caller did not supply them.
 fn shown_path(path: &Path, is_pruned: bool, sight: &Sight) -> String {
     if is_pruned { sight.name(path.as_str()) } else { path.as_str() }.to_owned()
 }
 
-/// What became of a document.
+/// The outcome for one document.
 struct Done {
     path: Path,
     changed: bool,
-    /// Whether the change took it away.
+    /// Whether the document was removed.
     removed: bool,
 }
 
@@ -89,7 +90,7 @@ fn applied(done: Vec<Done>, dry_run: bool, wait: WaitOutcome, sight: &Sight) -> 
     }
 }
 
-/// What a change that is not written would do.
+/// Describes the effect of a dry-run change.
 fn planned(replica: &Replica, change: &SignedChange, sight: &Sight) -> PlannedChange {
     let roster = &sight.policy.roster;
     let WrittenChange { set, unset, removed } = settings::written_change(change, roster);
@@ -100,7 +101,7 @@ fn planned(replica: &Replica, change: &SignedChange, sight: &Sight) -> PlannedCh
     PlannedChange { path: shown_path(&change.path, removed, sight), set, unset, removed, was }
 }
 
-/// The edit that makes a document say what is given.
+/// Returns the edit that sets a document's fields to the given ones.
 fn wanted(document: Document) -> Answer<(Path, Edit)> {
     let path = Path::setting(&document.path).map_err(|e| bad_name(&e))?;
     let set = settings::named(document.fields)
@@ -108,8 +109,8 @@ fn wanted(document: Document) -> Answer<(Path, Edit)> {
     Ok((path, Edit { set, ..Edit::default() }))
 }
 
-/// The edits, and removals of the documents that lie at or below the path and are not among the
-/// edits. The caller must have the right to remove each of them.
+/// Adds a removal for each document at or below `prune` that `edits` does not mention. The caller
+/// needs the privilege to remove each of them.
 fn with_pruned(
     mut edits: Edits,
     prune: Option<Path>,

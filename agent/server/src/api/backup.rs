@@ -1,4 +1,4 @@
-//! Backups: made here while the node runs, and a new Data Center founded out of one.
+//! Handlers that back up a running node and create a new cluster from a backup.
 
 use data_encoding::BASE64;
 use peerage_api::backup::{BackupSent, MakeBackup, PART_BYTES_MAX, Restore, Restored, SendBackup};
@@ -10,7 +10,8 @@ use super::agent::to_the_end;
 use super::failure::{member, not_turned};
 use super::{Agent, Answer, FileSent, Serve};
 
-/// What a reader of a backup gets to see beside what the right for the operation shows.
+/// Privileges that a backup needs on `/` in addition to the operation's own, because it contains
+/// all settings and secrets.
 const SHOWN: [Verb; 2] = [Verb::audit(Area::Settings), Verb::audit(Area::Secrets)];
 
 impl Serve<MakeBackup> for Agent {
@@ -45,7 +46,7 @@ impl Serve<MakeBackup> for Agent {
         let metadata = file.metadata();
         let metadata =
             metadata.map_err(|error| ApiError::new(ErrorCode::Failed, error.to_string()))?;
-        // A name in a header is ASCII.
+        // The file name goes into an HTTP header, so it must be ASCII.
         let is_plain = |c: &char| c.is_ascii_alphanumeric() || "-_.".contains(*c);
         let name: String = self.node.name().chars().filter(is_plain).collect();
         Ok(FileSent { name: format!("{name}.peerage"), bytes: metadata.len(), file, turn })
@@ -83,7 +84,7 @@ impl Serve<Restore> for Agent {
     }
 }
 
-/// The answer of a node that founded nothing out of a backup.
+/// Converts a failed restore to an API error.
 fn not_restored(error: NodeError) -> ApiError {
     match error {
         NodeError::AlreadyMember { .. } => {
@@ -96,7 +97,7 @@ fn not_restored(error: NodeError) -> ApiError {
     }
 }
 
-/// A part of a backup, as it travels.
+/// Decodes one Base64 part of an uploaded backup.
 fn decoded(part: &str) -> Answer<Vec<u8>> {
     let wrong = |message: String| ApiError::new(ErrorCode::BadRequest, message);
     let bytes = BASE64.decode(part.as_bytes());

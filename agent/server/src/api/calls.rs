@@ -1,8 +1,8 @@
-//! Any node for all nodes: a call that only another node can answer is forwarded to it over the mesh.
+//! Request forwarding: a call that only another node can serve is proxied to it over the mesh.
 //!
-//! The acting node decides by its own rights, and knows through which member the caller came. No call
-//! is forwarded twice. A node that does not take a call delays nobody for longer than two seconds; one
-//! that takes it and then falls silent, for longer than four.
+//! The target node authorizes the call itself and knows which member forwarded it. A call is
+//! forwarded at most once. The caller waits at most two seconds for a node that does not accept the
+//! call, and at most four for one that accepts it and then stops responding.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -32,25 +32,25 @@ use tokio::time::{sleep, timeout};
 use super::failure::{member, unresolved};
 use super::{Agent, Answer, members};
 
-/// How long a node may take to say that it takes a call.
+/// Timeout for a node to accept a call.
 const TAKEN_WITHIN: Duration = Duration::from_secs(2);
 
-/// How often it is looked whether a node that works on a call still answers.
+/// Interval between liveness probes of a node that is working on a call.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// How long the rest of an answer may take, once it has begun.
+/// Timeout for the response body, once the headers have arrived.
 const BODY_WITHIN: Duration = Duration::from_secs(10);
 
-/// How many members are asked at once for one list.
+/// Maximum number of members queried concurrently for one list.
 const ASKED_AT_ONCE: usize = 32;
 
-/// How long the list of one member may be, in bytes.
+/// Maximum size of one member's response, in bytes.
 const LIST_BYTES_MAX: usize = 1 << 20;
 
-/// The bytes of a call, both ways: HTTP/1.1.
+/// The bidirectional stream of a call. Carries HTTP/1.1.
 pub(crate) type CallStream = Join<RecvStream, SendStream>;
 
-/// The node that a caller names.
+/// The node that a request is addressed to.
 pub enum Target {
     /// This node itself.
     Here,
@@ -58,26 +58,26 @@ pub enum Target {
     There(OtherNode),
 }
 
-/// Another member, which can be asked.
+/// Another member that calls can be forwarded to.
 pub struct OtherNode {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Its id.
+    /// The member's node ID.
     pub id: NodeId,
     mesh: Mesh,
 }
 
-/// A call that another node has taken.
+/// An outgoing call that the other node has accepted.
 pub struct There {
     stream: CallStream,
     node: OtherNode,
 }
 
 impl There {
-    /// Sends a request; returns the answer.
+    /// Sends a request and returns the response.
     ///
     /// # Errors
-    /// [`ErrorCode::NodeUnreachable`], where the node falls silent or hangs up.
+    /// [`ErrorCode::NodeUnreachable`] if the node stops responding or closes the stream.
     pub async fn ask<B>(self, request: Request<B>) -> Answer<Response<Incoming>>
     where
         B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
@@ -90,7 +90,7 @@ impl There {
         };
         let handshake = http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(|error| broken(&error))?;
-        // This task drives the stream until the answer has been read, and ends with it.
+        // This task drives the connection and exits once the response has been read.
         tokio::spawn(connection);
         let response = tokio::select! {
             response = sender.send_request(request) => response.map_err(|error| broken(&error))?,
@@ -99,10 +99,10 @@ impl There {
         Ok(response)
     }
 
-    /// Asks for an operation with a body, at this path of the api.
+    /// POSTs a JSON body to an API path and parses the response.
     ///
     /// # Errors
-    /// The node's own error; or as [`ask`](Self::ask).
+    /// The error that the node returns, or any error of [`ask`](Self::ask).
     pub(super) async fn post<T: DeserializeOwned>(self, path: &str, body: &Value) -> Answer<T> {
         let name = self.node.name.clone();
         let failed = |code, error: &dyn Display| {
@@ -128,7 +128,7 @@ impl There {
 }
 
 impl OtherNode {
-    /// Returns once the node does not answer any more, with what to tell the caller.
+    /// Waits until the node stops responding to probes, then returns the error for the caller.
     async fn falls_silent(&self) -> ApiError {
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -142,10 +142,10 @@ impl OtherNode {
 }
 
 impl Agent {
-    /// Finds the node that a caller names.
+    /// Resolves a node name or ID to the target of a call.
     ///
     /// # Errors
-    /// There is no such node, or it is no member any more.
+    /// The node does not exist or is no longer a member.
     pub fn named(&self, node: &str) -> Answer<Target> {
         let Some(membership) = self.node.membership() else {
             let own = self.node.name().eq_ignore_ascii_case(node) || self.id() == node;
@@ -169,10 +169,10 @@ impl Agent {
         Ok(Target::There(OtherNode { name, id, mesh }))
     }
 
-    /// Opens the way to another node.
+    /// Opens a call to another node.
     ///
     /// # Errors
-    /// It does not answer or takes no call, or the call was forwarded already.
+    /// The node does not respond or declines the call, or the call has already been forwarded once.
     pub async fn call(&self, caller: &Caller, node: OtherNode) -> Answer<There> {
         let OtherNode { name, id, mesh } = &node;
         let asker = self.sign_in.rights().policy().asker(caller).ok_or_else(|| {
@@ -197,16 +197,17 @@ impl Agent {
         }
     }
 
-    /// As [`call`](Self::call), for a member by its id.
+    /// Like [`call`](Self::call), but takes a node ID.
     pub(super) async fn reach(&self, caller: &Caller, id: NodeId) -> Answer<There> {
         let membership = member(&self.node)?;
         let (name, mesh) = (membership.roster().name_of(&id), membership.mesh.clone());
         self.call(caller, OtherNode { name, id, mesh }).await
     }
 
-    /// What the other members that are wanted list at this path of the api, for the same caller, each thing
-    /// with the id of the member that listed it. A member that does not answer in time is left out, and where
-    /// the caller came through another node none is asked.
+    /// Fetches the list at an API path from every online member that matches `wanted`, on behalf of
+    /// `caller`. Each item is paired with the ID of the member that returned it.
+    ///
+    /// Members that do not respond in time are omitted. A forwarded call queries no members.
     pub(super) async fn listed_by_others<T: DeserializeOwned>(
         &self,
         caller: &Caller,
@@ -251,7 +252,7 @@ impl Agent {
         serde_json::from_slice(&body).map_err(|error| failed(&error))
     }
 
-    /// The answer in place of a node that does not give one: what is known of it, and how old that is.
+    /// Builds the error for an unresponsive node, with its state and when it was last seen.
     fn unanswered(&self, id: &NodeId, name: &str) -> ApiError {
         let id = id.to_string();
         let known = members::members(&self.node).into_iter().find(|member| member.id == id);
@@ -275,11 +276,11 @@ fn gone() -> ApiError {
     ApiError::new(ErrorCode::Refused, "this node has just joined a Data Center").hint("ask again")
 }
 
-/// Why a node did not take a call.
+/// Why a node did not accept a call.
 enum Untaken {
-    /// It knows no such calls, or no such callers.
+    /// The node's version does not support this kind of call or caller.
     Older,
-    /// It has no room.
+    /// The node is at its limit of concurrent calls.
     Busy,
     /// The connection failed.
     Failed,
@@ -288,7 +289,7 @@ enum Untaken {
 async fn open(mesh: &Mesh, node: NodeId, head: &CallHead) -> Result<CallStream, Untaken> {
     let opened = mesh.open(node, StreamKind::Call).await;
     let (mut send, mut recv) = opened.map_err(|_| Untaken::Failed)?;
-    // If the peer declines, the write may fail first; the read then tells why.
+    // If the peer declines, the write may fail first. The read then returns the reason.
     let _ = write_frame(&mut send, &head.encode(), CallHead::BYTES_MAX).await;
     match read_frame(&mut recv, CallHead::BYTES_MAX).await {
         Ok(Some(_)) => Ok(tokio::io::join(recv, send)),
@@ -304,41 +305,41 @@ async fn open(mesh: &Mesh, node: NodeId, head: &CallHead) -> Result<CallStream, 
     }
 }
 
-/// The calls that other members forward to this node.
+/// The queue of calls that other members forward to this node.
 pub struct Calls(mpsc::Receiver<Session>);
 
-/// A call that a member forwards, before it is read.
+/// A forwarded call whose header has not been read yet.
 pub struct Arrived(Session);
 
-/// A call that this node takes.
+/// A forwarded call that this node has accepted.
 pub struct Taken {
-    /// Who asks, through which member.
+    /// The original caller, and the member that forwarded the call.
     pub caller: Caller,
-    /// The member.
+    /// The forwarding member.
     pub by: NodeId,
-    /// The way to it.
+    /// The stream to the forwarding member.
     pub stream: CallStream,
 }
 
 impl Calls {
-    /// The calls that come in here.
+    /// Wraps the channel of incoming call streams.
     pub fn new(sessions: mpsc::Receiver<Session>) -> Self {
         Self(sessions)
     }
 
-    /// The next call; `None` once no more can come.
+    /// Waits for the next call. Returns `None` once the channel is closed.
     pub async fn next(&mut self) -> Option<Arrived> {
         self.0.recv().await.map(Arrived)
     }
 }
 
 impl Arrived {
-    /// Tells the member that this node has no room for its call.
+    /// Declines the call because this node is at capacity.
     pub fn turn_away(self) {
         self.decline(StreamCode::Busy);
     }
 
-    /// Tells the member why its call is not taken.
+    /// Declines the call by resetting the stream with the code `why`.
     #[doc(hidden)]
     pub fn decline(self, why: StreamCode) {
         let Session { mut send, mut recv, .. } = self.0;
@@ -346,8 +347,8 @@ impl Arrived {
         let _ = (send.reset(code.into()), recv.stop(code.into()));
     }
 
-    /// Reads who asks, and tells the member that the call is taken; `None` where the member sends
-    /// nothing of sense in time.
+    /// Reads the call header and acknowledges the call. Returns `None` if no valid header arrives
+    /// in time.
     pub async fn take(self) -> Option<Taken> {
         let Session { from, mut send, mut recv } = self.0;
         let taking = async {

@@ -17,26 +17,26 @@ use super::failure::member;
 use super::members::lag;
 use super::{Answer, Sight};
 
-/// How long `--wait` waits if the caller does not say.
+/// Default timeout of `--wait`.
 const WAIT_DEFAULT: Duration = Duration::from_secs(10);
 
-/// How many commits one call makes at most: a million documents.
+/// Maximum number of commits per call, enough for a million documents.
 const COMMITS_MAX: usize = 64;
 
-/// How long `--wait` may wait.
+/// Maximum timeout of `--wait`.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// The result of a commit.
 pub(super) struct Committed {
-    /// What became of each edit of a setting.
+    /// The outcome of each edit, without those of reserved paths.
     pub(super) written: Vec<Written>,
     /// Whether anything changed, reserved paths included.
     pub(super) has_changes: bool,
     pub(super) wait: WaitOutcome,
 }
 
-/// Writes the edits that `decide` returns as one commit, and waits for the other nodes as far as
-/// the caller asked. `decide` gets the permissions as they are at that moment.
+/// Writes the edits that `decide` returns as one commit, then waits for replication as `wait`
+/// specifies. `decide` receives the permissions as of the transaction.
 pub(super) async fn transact(
     node: &Node,
     sight: &Sight,
@@ -76,8 +76,8 @@ pub(super) async fn transact(
     Ok(Committed { written, has_changes, wait: reached })
 }
 
-/// Writes commit after commit, as long as `next` gives something to write. Answers with their number and
-/// with where the last one is; `None` where there was nothing to write.
+/// Commits repeatedly until the closure from `next` changes nothing. Returns the number of commits
+/// and the replication status of the last one, or `None` if there was nothing to write.
 pub(super) async fn transact_all<D>(
     node: &Node,
     sight: &Sight,
@@ -126,14 +126,14 @@ fn everywhere(roster: &Roster, wait: Wait) -> WaitOutcome {
     }
 }
 
-/// What is known of a write for which no receipts were asked.
+/// Returns the replication status of a write for which no receipts were requested.
 pub(super) fn here_alone(roster: &Roster, wait: Wait) -> WaitOutcome {
     let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
     let met = wait.needed(of) <= 1;
     WaitOutcome { wanted: wait, reached: 1, of, met, missing: Vec::new(), reasons: Vec::new() }
 }
 
-/// Waits until a write is on as many nodes as asked for, or until the deadline.
+/// Waits until a write has reached the requested number of nodes, or until the deadline.
 async fn reached(
     members: &Members,
     node: &Node,

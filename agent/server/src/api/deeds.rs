@@ -1,4 +1,4 @@
-//! What one node did, by its signatures: told, and taken back.
+//! The audit log of one node, based on the changes that it signed. Lists and reverts those changes.
 
 use peerage_api::Named;
 use peerage_api::deeds::{Deed, DeedKind, ListDeeds, RevertDeeds, TakenBack};
@@ -17,7 +17,7 @@ use super::settings::written_change;
 use super::write_options::WriteOptions;
 use super::{Agent, Answer, Due, List, Serve, Sight, admit, agent::to_the_end, invites, secrets};
 
-/// How many invitations one commit revokes at most.
+/// Maximum number of invitations revoked per commit.
 const INVITES_MAX: usize = 1024;
 
 pub(super) fn below(path: Option<&String>) -> Answer<Option<Path>> {
@@ -58,7 +58,7 @@ impl Serve<ListDeeds> for Agent {
     }
 }
 
-/// What a change of the Data Center's own records did.
+/// A description of a change to a reserved record (membership or access control).
 struct Told {
     kind: DeedKind,
     message: String,
@@ -93,8 +93,8 @@ fn deed(
     }
 }
 
-/// What a change of the Data Center's own records did, in words; `None` of one that people need not hear
-/// of, such as that a node has another address.
+/// Describes a change to a reserved record. Returns `None` for routine changes, such as a new node
+/// address.
 fn told(change: &SignedChange, views: &Views, now_ms: u64) -> Option<Told> {
     let Views { roster, access, .. } = views;
     let by = change.dot.writer.node;
@@ -122,7 +122,8 @@ fn told(change: &SignedChange, views: &Views, now_ms: u64) -> Option<Told> {
         return if sets("revoked") {
             of_members(format!("revoked the invitation {short}"), None)
         } else if roster.invite(&id).and_then(InviteRecord::issuer) != Some(by) {
-            // The node wrote down an invitation of another, by which it had let somebody in.
+            // The node only recorded another node's invitation, which it had used to admit a
+            // member.
             None
         } else {
             let revoking = invites::is_open(roster, &id, now_ms);
@@ -141,12 +142,12 @@ fn told(change: &SignedChange, views: &Views, now_ms: u64) -> Option<Told> {
     }
 }
 
-/// The id in the path of a record of this kind.
+/// Parses the ID from a change's path, if the path starts with `kind`.
 fn record<I: std::str::FromStr>(change: &SignedChange, kind: &str) -> Option<I> {
     change.path.as_str().strip_prefix(kind)?.parse().ok()
 }
 
-/// The command that takes back a change of who may do what.
+/// Returns the CLI command that undoes an access-control change.
 fn undoing(change: &SignedChange, access: &Access) -> Option<String> {
     let is_new = ["added", "grant", "token"].iter().any(|name| change.set.contains_key(*name));
     match Subject::at(&change.path)? {
@@ -223,7 +224,7 @@ async fn take_back(agent: &Agent, caller: &Caller, request: RevertDeeds) -> Answ
     Ok(taken)
 }
 
-/// What is to be taken back.
+/// Selects the changes of one node to revert.
 #[derive(Clone)]
 struct Back {
     id: NodeId,
@@ -239,7 +240,8 @@ impl Back {
         Deeds::of(replica, self.id, self.since_ms, self.now_ms).and_all_of(strangers(replica))
     }
 
-    /// What would be done, and what cannot be.
+    /// Previews the revert: what would change, what cannot be restored, and the node's open
+    /// invitations and admitted members.
     fn seen(&self, replica: &Replica, sight: &Sight) -> Answer<Seen> {
         let deeds = self.deeds(replica);
         let (mut report, mut edits) = (RevertReport::default(), Edits::new());
@@ -259,7 +261,7 @@ impl Back {
         Ok((report, self.open_invites(&deeds, replica, sight), members))
     }
 
-    /// The invitations that the node made and that still let somebody in.
+    /// Returns the invitations that the node issued and that are still valid.
     fn open_invites(&self, deeds: &Deeds, replica: &Replica, sight: &Sight) -> Vec<InviteId> {
         let roster = &sight.policy.roster;
         if self.below.is_some()
@@ -276,7 +278,7 @@ impl Back {
         made.filter(is_its).take(INVITES_MAX).collect()
     }
 
-    /// The next commit.
+    /// Returns the edits of the next commit.
     fn edits(&self, replica: &Replica, sight: &Sight) -> Answer<Edits> {
         let deeds = self.deeds(replica);
         let revoking = |id| (invite_path(&id), Roster::revoking());

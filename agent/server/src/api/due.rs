@@ -1,27 +1,26 @@
-//! Answers that take no room until they are written out.
+//! Lazy response values, which use no memory until they are sent.
 //!
-//! A node holds its changes in memory once, and all parts share them. An answer that is made of
-//! them as a whole is a copy for each caller: 60 callers that did not read theirs once took a
-//! hundred times the memory of the store. So an answer that can be large is taken from one look,
-//! which shares the changes, and its items are made one by one, when there is room for the item and
-//! somebody reads it.
+//! A node keeps one shared copy of its changes in memory. Building a whole response would copy them
+//! for each caller, so 60 clients that do not read could use a hundred times the memory of the
+//! store. A potentially large response is therefore a snapshot that shares the changes. Each item
+//! is built only when the memory budget allows it and the client is reading.
 
-/// A value that is made once there is room for it.
+/// A value that is built once the memory budget allows it.
 pub struct Due<T> {
     bytes: usize,
     make: Box<dyn FnOnce() -> T + Send>,
 }
 
-/// About how many bytes a small value takes.
+/// Estimated size of a small value, in bytes.
 const SMALL: usize = 1024;
 
 impl<T> Due<T> {
-    /// A value that takes about `bytes` bytes once `make` has made it.
+    /// Creates a lazy value. `bytes` estimates the size of what `make` returns.
     pub fn new(bytes: usize, make: impl FnOnce() -> T + Send + 'static) -> Self {
         Self { bytes, make: Box::new(make) }
     }
 
-    /// A value that exists already, since it is small.
+    /// Wraps a small value that already exists.
     pub fn made(thing: T) -> Self
     where
         T: Send + 'static,
@@ -29,25 +28,25 @@ impl<T> Due<T> {
         Self::new(SMALL, move || thing)
     }
 
-    /// About how many bytes the value takes once it is made.
+    /// Returns the estimated size of the built value, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Makes the value.
+    /// Builds the value.
     pub fn make(self) -> T {
         (self.make)()
     }
 }
 
-/// A list as it was in one look, whose items are made one after the other.
+/// A snapshot of a list whose items are built one at a time.
 pub struct List<T> {
     held_bytes: usize,
     items: Box<dyn Iterator<Item = Due<T>> + Send>,
 }
 
 impl<T> List<T> {
-    /// A list of these items; `held_bytes` bytes are held for them until they are made.
+    /// Creates a list. `held_bytes` is the memory that the unbuilt items retain.
     pub fn new(
         held_bytes: usize,
         items: impl IntoIterator<Item = Due<T>, IntoIter: Send + 'static>,
@@ -55,7 +54,7 @@ impl<T> List<T> {
         Self { held_bytes, items: Box::new(items.into_iter()) }
     }
 
-    /// A list of items that exist already, since each is small.
+    /// Creates a list from small items that already exist.
     pub fn made(items: Vec<T>) -> Self
     where
         T: Send + 'static,
@@ -63,12 +62,12 @@ impl<T> List<T> {
         Self::new(items.len() * SMALL, items.into_iter().map(Due::made))
     }
 
-    /// How many bytes are held for this list, beside what is held anyway.
+    /// Returns the memory that this list retains, in bytes, excluding shared data.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
     }
 
-    /// All items at once, for a caller that has the room.
+    /// Builds all items at once, regardless of the memory budget.
     pub fn all(self) -> Vec<T> {
         self.items.map(Due::make).collect()
     }

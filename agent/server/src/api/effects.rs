@@ -1,4 +1,5 @@
-//! What a document has brought about on each node.
+//! Handlers that report the apply status of a document on each node, and that test notification and
+//! metric targets.
 
 use peerage_api::effects::{Effect, ListEffects, TestTarget, Tested, Use};
 use peerage_api::text::url_encoded;
@@ -21,7 +22,7 @@ impl Serve<ListEffects> for Agent {
         if !matches!(caller, Caller::Forwarded(_)) {
             let asked = format!("effects/{}", url_encoded(path.as_str(), true));
             let told = self.listed_by_others(caller, &asked, |_| true).await.into_iter();
-            // Each member speaks for itself alone.
+            // A member may report only its own status.
             let told = told.filter(|(from, effect): &(_, Effect)| effect.id == *from);
             effects.extend(told.map(|(_, effect)| effect));
             if effects.iter().all(|effect| effect.stamp.is_none() && effect.uses.is_empty()) {
@@ -51,8 +52,8 @@ impl Serve<ListEffects> for Agent {
     }
 }
 
-/// Hides a consumer whose document the caller may not read, and a reason that is about such a
-/// document. Those reasons begin with its path.
+/// Redacts a consumer whose document the caller may not read, and an error about such a document.
+/// These errors start with the document's path.
 fn redact(one: &mut Use, replica: &Replica, sight: &Sight) {
     let is_hidden = |text: &str| {
         let is_document = Path::setting(text).is_ok_and(|path| replica.document(&path).is_some());
@@ -104,7 +105,8 @@ impl Agent {
         let (stamp, exists, approved) =
             member(&self.node)?.replica.read(look).await.map_err(not_written)?;
         let mut uses = self.programs.uses(path, stamp, exists);
-        // Consumers notice it only when they next need the secret.
+        // Report a missing approval now: consumers would notice it only when they next need the
+        // secret.
         let why = approved.err().map(|error| error.to_string());
         let why = why.filter(|why| uses.iter().all(|one| one.why.as_ref() != Some(why)));
         uses.extend(why.map(|why| Use {

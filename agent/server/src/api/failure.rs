@@ -1,4 +1,4 @@
-//! The words and codes in which callers hear of failures of the agent's parts.
+//! Converts the agent's internal errors to API errors, with codes and hints.
 
 use std::sync::Arc;
 
@@ -15,10 +15,10 @@ use peerage_node::node::{MeetError, NAMELESS_HINT, Node, NodeError, TWIN_HINT};
 use peerage_node::replica::{Untransacted, WriteFailure};
 use peerage_store::StoreError;
 
-/// The membership, for operations that need a Data Center.
+/// Returns the node's membership, for operations that need a cluster.
 ///
 /// # Errors
-/// The answer of a node that is in no Data Center.
+/// The node is not in a cluster.
 pub(super) fn member(node: &Node) -> Result<Arc<Membership>, ApiError> {
     node.membership().ok_or_else(|| match node.notice().filter(|_| node.has_twin()) {
         Some(notice) => ApiError::new(ErrorCode::Refused, notice.message).hint(notice.hint),
@@ -26,13 +26,13 @@ pub(super) fn member(node: &Node) -> Result<Arc<Membership>, ApiError> {
     })
 }
 
-/// The answer of a node that is in no Data Center.
+/// Returns the error for a node that is not in a cluster.
 pub(super) fn standalone() -> ApiError {
     ApiError::new(ErrorCode::Refused, "this node is in no Data Center")
         .hint("found one (`peerage create NAME`) or join one (`peerage join`) first")
 }
 
-/// The answer to a name, path or field that does not fit.
+/// Converts an invalid name, path or field to an API error.
 pub(super) fn bad_name(error: &NameError) -> ApiError {
     let code = match error {
         NameError::TooLong { .. } => ErrorCode::TooLarge,
@@ -92,7 +92,7 @@ pub(super) fn not_written(failure: WriteFailure) -> ApiError {
     }
 }
 
-/// The answer to a backup that is of no use.
+/// Converts an unusable backup to an API error.
 pub fn not_read(error: &BackupError) -> ApiError {
     let message = error.to_string();
     let other = "take another backup; `peerage backup FILE` makes one on any node that runs";
@@ -116,7 +116,7 @@ pub fn not_read(error: &BackupError) -> ApiError {
     ApiError::new(code, message).hint(hint)
 }
 
-/// What the operator can do so that there is room again.
+/// Returns a hint on how to free quota.
 fn way_out(full: &Full) -> String {
     if full.path.is_reserved() {
         return "members can be removed, and whatever is there can be changed; nothing can be \
@@ -132,7 +132,7 @@ fn way_out(full: &Full) -> String {
     )
 }
 
-/// The answer of a node that did not go from standalone to member, or back.
+/// Converts an error from a node's lifecycle, such as create, join or leave, to an API error.
 pub fn not_turned(error: NodeError) -> ApiError {
     let message = error.to_string();
     match error {

@@ -1,5 +1,5 @@
-//! Settings as their sections want them: a write is held against the table of fields, what it names must
-//! be there, and nodes are kept by their ids. Readers get the names that the nodes have now.
+//! Schema validation of settings. A write must match its section's fields, and the documents that
+//! it references must exist. Node names are stored as IDs, and readers see the current names.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,17 +17,18 @@ use super::redaction::hidden_refusal;
 use super::write_options::{Returns, WriteOptions};
 use super::{Answer, Sight, secrets};
 
-/// How many faults, or documents that refer to another, one message names.
+/// Maximum number of violations or referring documents listed in one error message.
 const NAMED_MAX: usize = 8;
 
-/// What the documents of sections say after a write; nothing where it removes them.
+/// The fields of each written document after the write. Empty if the write removes the document.
 type After = BTreeMap<Path, BTreeMap<String, Value>>;
 
-/// The edits as they are to be written: with ids in place of the names of nodes, and with sealed secrets. Their
-/// approval records and a new epoch stand at the end. Edits of reserved paths pass unchanged.
+/// Validates edits and prepares them for writing: replaces node names with IDs and encrypts
+/// secrets. Appends their approval records and a new epoch. Edits of reserved paths pass through
+/// unchanged.
 ///
 /// # Errors
-/// What does not fit, or what the write would leave without what it refers to.
+/// An edit violates its schema or would leave a dangling reference.
 pub(super) fn fitted(replica: &Replica, edits: Edits, options: WriteOptions) -> Answer<Edits> {
     let sight = options.sight;
     let edits: Edits = edits
@@ -51,7 +52,8 @@ pub(super) fn fitted(replica: &Replica, edits: Edits, options: WriteOptions) -> 
         wrong.extend(nowhere(path, &before, &now, replica, &after));
         wrong.extend(strangers(path, &before, &now));
         if !wrong.is_empty() {
-            // Faults of a revert are about stored values, which the caller has not given.
+            // Violations in a revert concern stored values, which the caller did not supply and may
+            // not be allowed to read.
             let is_hidden = options.returns == Returns::Whole && !sight.can_read(path.as_str());
             return Err(if is_hidden { hidden_refusal() } else { unfit(path, &wrong) });
         }
@@ -68,7 +70,7 @@ pub(super) fn fitted(replica: &Replica, edits: Edits, options: WriteOptions) -> 
     secrets::protect(replica, edits, options)
 }
 
-/// The documents that refer to this one, those that refer to them, and so on.
+/// Returns all documents that refer to `path`, directly or transitively.
 pub(super) fn all_referring(replica: &Replica, path: &Path) -> BTreeSet<Path> {
     let referring = referring(replica, &After::new());
     let (mut all, mut new) = (BTreeSet::new(), vec![path]);
@@ -83,7 +85,7 @@ pub(super) fn all_referring(replica: &Replica, path: &Path) -> BTreeSet<Path> {
     all
 }
 
-/// For each document that others refer to after the write, these others.
+/// Maps each referenced path to the documents that refer to it after the write.
 fn referring(replica: &Replica, after: &After) -> BTreeMap<String, BTreeSet<Path>> {
     let mut referring: BTreeMap<String, BTreeSet<Path>> = BTreeMap::new();
     let mut note = |path: &Path, fields: &settings::Fields| {
@@ -97,7 +99,7 @@ fn referring(replica: &Replica, after: &After) -> BTreeMap<String, BTreeSet<Path
         let documents = replica.documents(section.name);
         for (path, document) in documents.filter(|(path, _)| !after.contains_key(*path)) {
             note(path, &fields_of(document));
-            // What it refers to when its trials are over must be there then.
+            // References that return when an unconfirmed change rolls back must also stay valid.
             if let Some(lasting) = document.after_trials() {
                 note(path, &lasting.iter().map(|(name, value)| (name.as_str(), value)).collect());
             }
@@ -107,7 +109,7 @@ fn referring(replica: &Replica, after: &After) -> BTreeMap<String, BTreeSet<Path
     referring
 }
 
-/// What a write names that is not there, and that the document did not name before.
+/// Returns a violation for each reference that the write adds to a missing document.
 fn nowhere(
     path: &Path,
     before: &settings::Fields,
@@ -142,15 +144,16 @@ fn nowhere(
         .collect()
 }
 
-/// What a stored document names that is not there: somebody removed it on the other side of a partition.
+/// Describes the dangling references of a stored document. They arise when the target was removed
+/// on the other side of a partition.
 pub(super) fn dangling(replica: &Replica, path: &Path, document: &Document) -> Vec<String> {
     let wrong =
         nowhere(path, &settings::Fields::new(), &fields_of(document), replica, &After::new());
     wrong.iter().map(Fault::to_string).collect()
 }
 
-/// Holds a write against the schemas of users' own, also those that it writes itself. What was wrong before
-/// may stay so.
+/// Validates a write against custom schemas, including those in the same write. Existing violations
+/// are tolerated.
 fn check_by_own_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> Answer<()> {
     let is_own = |path: &Path| !path.is_reserved() && settings::may_hold_schema(path.as_str());
     let own = || edits.iter().filter(|(path, _)| is_own(path));
@@ -195,7 +198,7 @@ fn check_by_own_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> An
     Ok(())
 }
 
-/// The names that are of no node, and that the document did not have before.
+/// Returns a violation for each unknown node name that the write adds.
 pub(super) fn strangers(
     path: &Path,
     before: &settings::Fields,
@@ -203,7 +206,7 @@ pub(super) fn strangers(
 ) -> Vec<Fault> {
     let known: BTreeSet<String> =
         settings::nodes(path.as_str(), before).into_iter().map(|(_, name)| name).collect();
-    // What is no id by now is the name of nobody.
+    // Known names have already been replaced with IDs, so any remaining name is unknown.
     let named = settings::nodes(path.as_str(), now).into_iter();
     let unknown = named.filter(|(_, id)| id.parse::<NodeId>().is_err() && !known.contains(id));
     unknown
@@ -214,7 +217,8 @@ pub(super) fn strangers(
         .collect()
 }
 
-/// An edit as it is meant, with the ids of the nodes that it names.
+/// Normalizes an edit: converts values to their fields' canonical form and replaces node names with
+/// IDs.
 pub(super) fn as_meant(path: &Path, mut edit: Edit, roster: &Roster) -> Edit {
     let id_of = |name: &str| match name.parse::<NodeId>() {
         Ok(_) => name.to_owned(),
@@ -234,7 +238,7 @@ pub(super) fn as_meant(path: &Path, mut edit: Edit, roster: &Roster) -> Edit {
     edit
 }
 
-/// What is wrong with a document that is stored, in words.
+/// Returns a message for each schema violation of a stored document.
 pub(super) fn faults(path: &str, fields: &Fields) -> Vec<String> {
     let fields = fields.iter().map(|(name, value)| (name.as_str(), value)).collect();
     let told = |fault: &Fault| match fault.may_be_newer() {

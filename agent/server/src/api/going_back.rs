@@ -1,4 +1,4 @@
-//! All settings as they were at a time; and whether their history is what its writers signed.
+//! Point-in-time rollback of the settings, and verification of the signatures in their history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ use super::redaction::RevertReport;
 use super::write_options::WriteOptions;
 use super::{Agent, Answer, Serve, Sight, fitting, secrets};
 
-/// How many changes are named that do not prove what they say.
+/// Maximum number of invalid changes listed in a verification report.
 const WRONG_MAX: usize = 100;
 
 impl Serve<RevertSettings> for Agent {
@@ -72,7 +72,8 @@ async fn go_back(agent: &Agent, caller: &Caller, request: RevertSettings) -> Ans
             edits.iter().try_for_each(|(path, _)| sight.admit_indirect_write(path))?;
             let options = WriteOptions::revert(sight);
             match back.below {
-                // What lies elsewhere may refer to it.
+                // Documents outside the subtree may refer to the reverted ones, so validate
+                // references.
                 Some(_) => fitting::fitted(replica, edits, options),
                 None => secrets::protect(replica, edits, options),
             }
@@ -86,7 +87,7 @@ async fn go_back(agent: &Agent, caller: &Caller, request: RevertSettings) -> Ans
     Ok(went)
 }
 
-/// Where the settings go back to.
+/// The target time and the scope of a rollback.
 #[derive(Clone)]
 struct Back {
     at_ms: u64,
@@ -95,7 +96,7 @@ struct Back {
 }
 
 impl Back {
-    /// Refuses a time of which nothing can be known: all settings would seem to be newer.
+    /// Rejects a time before the oldest change, since the rollback would remove every setting.
     fn check(&self, replica: &Replica) -> Result<(), ApiError> {
         let began = replica.changes().map(|change| change.at.wall_ms()).min().unwrap_or(0);
         if self.at_ms >= began {
@@ -115,8 +116,8 @@ impl Back {
         replica.kept_documents(prefix).filter(move |(path, _)| is_meant(path))
     }
 
-    /// What makes a document what it was, and the fields of which that is not known. `None` where it is as
-    /// it was.
+    /// Returns the edit that restores a document, or `None` if it is unchanged, and the fields
+    /// whose earlier value is unknown.
     fn edit<'d>(&self, document: &'d Document) -> (Option<Edit>, BTreeSet<&'d Field>) {
         let (then, unknown) = document.at_time(self.at_ms, self.now_ms, Trials::Over);
         if then.is_empty() && unknown.is_empty() {
@@ -125,7 +126,7 @@ impl Back {
         }
         let size: usize = then.iter().map(|(f, v)| f.as_str().len() + v.to_string().len()).sum();
         if then.len() > FIELDS_MAX || size > DOCUMENT_BYTES_MAX {
-            // Two sides of a partition had made it larger than a write may.
+            // Merging both sides of a partition had made the document larger than a write allows.
             return (None, then.keys().filter_map(|field| document.field(field)).collect());
         }
         let now: BTreeMap<_, _> =
@@ -140,7 +141,7 @@ impl Back {
         (changes.then_some(edit), unknown)
     }
 
-    /// The edits of the next commit: as many as fit.
+    /// Returns as many edits as fit in the next commit.
     fn edits(&self, replica: &Replica) -> Edits {
         let edits = self.documents(replica);
         let edits =
@@ -157,7 +158,7 @@ impl Serve<VerifyHistory> for Agent {
         let roster = membership.roster();
         let look = |replica: &Replica| (replica.changes().cloned().collect(), strangers(replica));
         let (changes, strangers) = membership.replica.read(look).await.map_err(not_written)?;
-        // So many signatures take a while, and others go on meanwhile.
+        // Verifying this many signatures is slow, so keep it off the async runtime.
         let verified =
             tokio::task::spawn_blocking(move || verified(changes, &roster, &strangers)).await;
         let mut verified =

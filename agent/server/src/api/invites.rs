@@ -1,4 +1,4 @@
-//! Invitations: made, listed, called back, and read.
+//! Handlers that create, list, revoke and inspect invitations.
 
 use std::net::IpAddr;
 
@@ -23,16 +23,17 @@ use peerage_types::time::HowLong;
 use super::failure::{member, not_transacted, not_written};
 use super::{Agent, Answer, List, Serve, members};
 
-/// For how long an invitation admits nodes if the caller does not say.
+/// Default lifetime of an invitation, in seconds.
 const TTL_DEFAULT_S: u64 = 24 * 3600;
 
-/// How many addresses of a seed Join Information holds: it is pasted by hand, and read aloud.
+/// Maximum number of addresses per seed. Join Information must stay short enough to paste or read
+/// aloud.
 const SEED_ADDRESSES_MAX: usize = 4;
 
-/// The state of an invitation that admits nodes.
+/// State of an invitation that is still valid.
 const OPEN: &str = "open";
 
-/// How long the pattern for names may be.
+/// Maximum length of the node name pattern, in bytes.
 const PATTERN_BYTES_MAX: usize = 128;
 
 impl Serve<CreateInvite> for Agent {
@@ -107,8 +108,8 @@ async fn create(
     })
 }
 
-/// The seeds that a joiner asks: this node, then others that are alive. If the invitation is
-/// strict, only this node can admit.
+/// Returns the seeds that a joining node contacts: this node, then other online members. A strict
+/// invitation has only this node.
 fn seeds(
     node: &Node,
     links: &OwnLinks,
@@ -133,8 +134,8 @@ fn seeds(
     std::iter::once(own).chain(others.take(count)).collect()
 }
 
-/// Shortens terms until they are short enough to be read: names may be long, and then there is room
-/// for fewer other seeds.
+/// Drops seeds other than this node until the terms fit the size limit. Long names leave less space
+/// for seeds.
 fn within_bounds(mut terms: Terms) -> Terms {
     while !terms.fit() && terms.seeds.len() > 1 {
         terms.seeds.pop();
@@ -142,9 +143,8 @@ fn within_bounds(mut terms: Terms) -> Terms {
     terms
 }
 
-/// This node's addresses. Those at which a stranger finds it most likely come first: the one where
-/// its default route begins, then those that members dialled. If an operator put the addresses in
-/// order, that order stays.
+/// Returns this node's addresses, most likely reachable first: the source address of the default
+/// route, then those that members have dialled. An order set by an operator is kept.
 fn own_addresses(node: &Node, links: &OwnLinks) -> Vec<Address> {
     match links.origin {
         Origin::Interfaces => {
@@ -157,7 +157,8 @@ fn own_addresses(node: &Node, links: &OwnLinks) -> Vec<Address> {
     }
 }
 
-/// What may keep a host from joining by these seeds, of which this node is the first.
+/// Returns warnings about why a host might fail to join through these seeds. The first seed is this
+/// node.
 fn warnings(links: &OwnLinks, seeds: &[Seed]) -> Vec<String> {
     let alone = |seed: &Seed| seed.addresses.iter().all(Address::is_loopback);
     if seeds.iter().all(alone) {
@@ -201,7 +202,7 @@ fn list(node: &Node) -> Vec<Invite> {
     records.into_iter().map(|record| shown(record, &roster, node.now().wall_ms)).collect()
 }
 
-/// The word for how an invitation stands, and how many nodes it has admitted.
+/// Returns the state of an invitation and the number of nodes that it has admitted.
 fn state(record: &InviteRecord, roster: &Roster, now_ms: u64) -> (&'static str, u32) {
     let used = u32::try_from(roster.admitted_with(&record.id).count()).unwrap_or(u32::MAX);
     let state = match &record.terms {
@@ -214,7 +215,7 @@ fn state(record: &InviteRecord, roster: &Roster, now_ms: u64) -> (&'static str, 
     (state, used)
 }
 
-/// Whether an invitation still admits nodes.
+/// Returns whether an invitation still admits nodes.
 pub(super) fn is_open(roster: &Roster, id: &InviteId, now_ms: u64) -> bool {
     roster.invite(id).is_some_and(|record| state(record, roster, now_ms).0 == OPEN)
 }
@@ -251,7 +252,7 @@ impl Serve<RevokeInvite> for Agent {
     }
 }
 
-/// The one invitation whose id begins with this text, of at least four characters.
+/// Finds the one invitation whose ID starts with `id`, which needs at least four characters.
 fn meant<'a>(roster: &'a Roster, id: &str) -> Answer<&'a InviteRecord> {
     let begins = |record: &&InviteRecord| id.len() >= 4 && record.id.to_string().starts_with(id);
     let found: Vec<_> = roster.invites().filter(begins).collect();

@@ -1,4 +1,4 @@
-//! What a backup file answers: the operations that read settings, without an agent.
+//! Serves the operations that read settings from a backup file, without a running agent.
 
 use std::path::Path;
 
@@ -14,19 +14,19 @@ use serde_json::Value;
 use super::failure::{bad_name, not_read};
 use super::{Answer, settings};
 
-/// What a backup holds.
+/// Returns a summary of a backup's contents.
 ///
 /// # Errors
-/// Why it cannot be read.
+/// The backup cannot be read.
 pub fn look_at_kept(path: &Path) -> Answer<BackupContents> {
     Ok(read(path)?.contents())
 }
 
-/// Asks a backup as an agent is asked: `fields` are those of the operation, and the answer is as the
-/// agent's would be.
+/// Runs a read operation against a backup. `fields` is the request, and the response has the same
+/// format as the agent's.
 ///
 /// # Errors
-/// Why it cannot be read, or what the operation answers.
+/// The backup cannot be read, or the operation fails.
 pub fn ask_kept(path: &Path, asked: Outline, fields: Value) -> Answer<Value> {
     let Backup { replica, roster, .. } = read(path)?;
     if asked.path == ListDocuments::PATH {
@@ -35,7 +35,7 @@ pub fn ask_kept(path: &Path, asked: Outline, fields: Value) -> Answer<Value> {
             return Err(bad_name(&replica::NameError::Reserved));
         }
         if let Some(at) = at {
-            // What a span leads back from is the time of the backup's latest change.
+            // A relative time counts back from the backup's latest change.
             let latest = replica.changes().map(|change| change.at.wall_ms()).max().unwrap_or(0);
             return answer(&settings::then(&replica, &roster, &prefix, at.ms(latest), latest));
         }

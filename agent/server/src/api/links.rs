@@ -1,4 +1,4 @@
-//! Links: this node's own, shown and set, and the ones in use with the other members.
+//! Handlers that show and set this node's links, and show the paths to other members.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use super::failure::{member, standalone, unresolved};
 use super::settings::lasting;
 use super::{Agent, Answer, List, Serve, members};
 
-/// How long the dial of a member may take whose links are asked for.
+/// Timeout for dialling a member in order to measure its link.
 const MEASURED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Serve<GetLinks> for Agent {
@@ -37,7 +37,7 @@ impl Serve<GetLinks> for Agent {
 fn links(node: &Node, handle: &LinksHandle) -> Links {
     let own = handle.own();
     let peers = node.mesh().peers();
-    // The mesh has one port, so the IP address alone tells which of this node's addresses a peer
+    // The mesh has one port, so the IP address is enough to identify which local address a peer
     // dialled.
     let dialled_at = |address: &Address| {
         let ips: Vec<IpAddr> =
@@ -76,14 +76,15 @@ impl Serve<GetNodeLinks> for Agent {
         let membership = member(&self.node)?;
         let roster = membership.roster();
         let id = roster.resolve(&request.node).map_err(|e| unresolved(&e))?.id;
-        // Among many members there is no connection with most. One is made, so that there is a path
-        // and a round trip to tell. If that fails, the answer says that nothing was measured.
+        // In a large cluster most members are not connected. Connect, so that there is a path and a
+        // latency to report. If that fails, the response has no measurement.
         if membership.members.kept().is_partial && membership.members.alive().contains(&id) {
             let _ = timeout(MEASURED_WITHIN, membership.mesh.connect(id)).await;
         }
         let id = id.to_string();
         let found = members::members(&self.node).into_iter().find(|member| member.id == id);
-        // The roster never forgets a node; this one may have left its Data Center in between.
+        // The roster never drops a node, so it is missing only if this node has just left the
+        // cluster.
         found.map(|found| peer_links(&self.node, found)).ok_or_else(standalone)
     }
 }
@@ -176,8 +177,8 @@ impl Serve<ListReach> for Agent {
             let dials = alive
                 .filter(may_see)
                 .filter_map(|it| Some(self.node.mesh().connect(it.id.parse().ok()?)));
-            // What is not connected by then is told as not measured. The members are asked in up to
-            // two groups, and all must answer within two seconds.
+            // Members that are not connected by then are reported as not measured. The members are
+            // queried in up to two batches, and all must respond within two seconds.
             let _ = timeout(MEASURED_WITHIN / 3, join_all(dials)).await;
             members = listed();
         }
@@ -192,13 +193,13 @@ impl Serve<ListReach> for Agent {
             let to = members.iter().filter(|member| !member.is_self).map(to).collect();
             rows.push(Reach { name: self.node.name(), id: own, to });
         }
-        // The others know the same members, or will soon.
+        // The other nodes have the same member list, or soon will, so their pages match.
         let measure = if request.measure { "&measure=true" } else { "" };
         let after = url_encoded(&after, false);
         let path = format!("reachability?limit={limit}&after={after}{measure}");
         let is_wanted = |member: &Member| members.iter().any(|wanted| wanted.id == member.id);
         let told = self.listed_by_others(caller, &path, is_wanted).await.into_iter();
-        // Each member speaks for itself alone.
+        // A member may report only its own row.
         rows.extend(told.filter(|(from, row): &(_, Reach)| row.id == *from).map(|(_, row)| row));
         rows.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         Ok(List::made(rows))

@@ -1,5 +1,5 @@
-//! The members: what the roster says of them, what the failure detector believes, and what they say
-//! of themselves, side by side.
+//! The member list, which combines the roster, the failure detector's state and each node's own
+//! metadata.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -34,10 +34,10 @@ impl Serve<ListMembers> for Agent {
 }
 
 impl Agent {
-    /// The members, as far as this caller may look at them.
+    /// Returns the members that the caller may see.
     ///
     /// # Errors
-    /// It may look at none.
+    /// The caller may not list members.
     pub fn members_for(&self, caller: &Arc<Caller>) -> Answer<Vec<Member>> {
         let policy = self.sign_in.rights().policy();
         admit_operation(&policy, caller, &ListMembers {})?;
@@ -47,7 +47,7 @@ impl Agent {
     }
 }
 
-/// Returns all members, with notices that name no document.
+/// Returns all members, with document names redacted from their notices.
 pub(super) fn members(node: &Node) -> Vec<Member> {
     filtered_members(node, NoticeFilter::default())
 }
@@ -55,14 +55,14 @@ pub(super) fn members(node: &Node) -> Vec<Member> {
 fn filtered_members(node: &Node, filter: NoticeFilter) -> Vec<Member> {
     let Some(view) = View::now(node, filter) else { return Vec::new() };
     let mut members: Vec<Member> = view.roster.all().map(|member| view.member(member)).collect();
-    // Members that belong stand first; both groups are sorted by name.
+    // Current members come first. Each group is sorted by name.
     members.sort_by(|a, b| {
         (a.state.is_gone(), &a.name, &a.id).cmp(&(b.state.is_gone(), &b.name, &b.id))
     });
     members
 }
 
-/// How many members are in each state. This costs far less than [`members`].
+/// Counts the members in each state. Much cheaper than [`members`].
 pub(super) fn counts(node: &Node) -> MemberCounts {
     let Some(membership) = node.membership() else { return MemberCounts::default() };
     let (roster, standings) = (membership.roster(), membership.members.standings());
@@ -89,16 +89,16 @@ fn state_of(member: &roster::Member, me: NodeId, standings: &Standings) -> Membe
     }
 }
 
-/// What is known of all members at one moment.
+/// A snapshot of everything that is known about the members.
 struct View<'a> {
     node: &'a Node,
     roster: Arc<Roster>,
     standings: Standings,
-    /// What the others say of themselves.
+    /// The node metadata that the other members have published.
     vitals: AllVitals,
-    /// What this node says of itself.
+    /// This node's own metadata.
     own: Vitals,
-    /// The digest of what is on this node's disk.
+    /// The digest of the settings on this node's disk.
     digest: String,
     objections: Objections,
     sight: Sight,
@@ -107,7 +107,7 @@ struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// The view as of now; none where this node is in no Data Center.
+    /// Takes a snapshot. Returns `None` if this node is not in a cluster.
     fn now(node: &'a Node, filter: NoticeFilter) -> Option<Self> {
         let membership = node.membership()?;
         Some(Self {
@@ -237,11 +237,12 @@ impl<'a> View<'a> {
         let through = self.through(standing, peer.as_ref());
         let path = peer.as_ref().map(|peer| peer.path);
         let clock_ahead_ms = vitals.filter(|_| alive).and_then(|v| v.clock_ahead_ms);
-        // What a node said of itself before it was gone tells nothing of it now.
+        // The notices of an offline node are stale.
         let told = self.filter.apply(vitals.filter(|_| alive).map_or(&[], |v| &v.notices));
         let rtt = peer.as_ref().map(|peer| peer.rtt);
         Member {
-            // The hello tells the version at once, the vitals later; what the vitals tell counts.
+            // The handshake provides the version first, but the node metadata takes precedence once
+            // it arrives.
             version: vitals
                 .and_then(|v| v.version.clone())
                 .or_else(|| peer.as_ref().and_then(|peer| peer.hello.version.clone())),
@@ -293,14 +294,14 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Why a member shows with a suffix, and what to do, in one line.
+    /// Returns one line on why a member's name has a suffix, and how to fix it.
     fn name_clash(&self, member: &roster::Member) -> Option<String> {
         name_clash(member, &self.roster).map(|(what, to_do)| format!("{what}; {to_do}"))
     }
 
-    /// Through which member another one is reached, if not directly: either messages go that way,
-    /// or the failure detector heard of the member that way while its own connection gives no
-    /// answer or does not exist.
+    /// Returns the member that relays for a peer, if any. Either messages are relayed through it,
+    /// or the failure detector heard of the peer through it while the direct connection is
+    /// unresponsive or missing.
     fn through(
         &self,
         standing: Option<&liveness::Standing>,
@@ -314,12 +315,12 @@ impl<'a> View<'a> {
     }
 }
 
-/// Where a browser finds the pages of a node that has these addresses.
+/// Returns the web UI URL of a node with these addresses.
 fn page(addresses: &[Address], port: u16) -> Option<String> {
     Some(format!("https://{}:{port}", host_in_url(addresses.first()?)))
 }
 
-/// The host of an address, as it stands in a URL.
+/// Formats the host of an address for use in a URL.
 pub(super) fn host_in_url(address: &Address) -> String {
     match address {
         Address::Ip(SocketAddr::V6(address)) => format!("[{}]", address.ip()),
@@ -328,13 +329,13 @@ pub(super) fn host_in_url(address: &Address) -> String {
     }
 }
 
-/// The state in the terms of the api's contract. A member whose agent said goodbye still belongs:
-/// it is down.
+/// Converts a failure-detector state to the API's. A member whose agent shut down gracefully is
+/// still a member, so it is `Down`.
 pub(super) fn shown(state: State) -> MemberState {
     match state {
         State::Alive => MemberState::Alive,
-        // The roster names an unknown member, but nothing was heard of it yet; that lasts a few
-        // seconds after a start.
+        // `Unknown` is a member in the roster that has not been heard from yet. That lasts a few
+        // seconds after startup.
         State::Suspect | State::Unknown => MemberState::Suspect,
         State::Down | State::Left => MemberState::Down,
     }
@@ -356,11 +357,11 @@ fn message(
     }
 }
 
-/// The notices of a member that every node finds in its own roster.
+/// Kinds of notices that every node can derive from its own roster.
 const IN_ROSTER: [NoticeKind; 3] = [NoticeKind::Removal, NoticeKind::Name, NoticeKind::Invitation];
 
-/// Whether this node knows by itself what a member tells: from its roster, or from its own newer
-/// measurement of the member's clock.
+/// Returns whether this node derives a member's notice itself, from its roster or from its own,
+/// newer measurement of the clock offset.
 fn is_seen_here(told: &Told) -> bool {
     IN_ROSTER.iter().chain(&[NoticeKind::Clock]).any(|kind| told.kind == kind.word())
 }
@@ -369,7 +370,7 @@ fn as_it_says(told: &Told) -> String {
     format!("{}: {}", told.kind, told.message)
 }
 
-/// Why a member may let nobody in, and what to do.
+/// Explains why a member may not admit nodes, and how to fix it.
 pub(super) fn held_back(member: &roster::Member, roster: &Roster) -> Option<String> {
     let why = roster.why_unaccepted(member)?;
     let name = &member.name;
@@ -379,12 +380,12 @@ pub(super) fn held_back(member: &roster::Member, roster: &Roster) -> Option<Stri
     ))
 }
 
-/// Why this node may let nobody in; none where it may.
+/// Returns why this node may not admit nodes, or `None` if it may.
 pub(super) fn own_unaccepted(me: &NodeId, roster: &Roster) -> Option<String> {
     roster.why_unaccepted(roster.member(me)?)
 }
 
-/// All messages in one line; none where there is no message.
+/// Joins messages into one line. Returns `None` if there are none.
 fn joined(messages: impl IntoIterator<Item = String>) -> Option<String> {
     let said: Vec<String> = messages.into_iter().collect();
     (!said.is_empty()).then(|| said.join("; "))

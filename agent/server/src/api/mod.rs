@@ -1,10 +1,11 @@
-//! What the agent does for its callers, apart from the way by which they ask.
+//! The handlers of the API operations, independent of the transport.
 //!
-//! An operation is served where its code is: `impl Serve<RenameMember> for Agent` in `roster.rs`.
-//! The front ends (the socket, HTTPS, and calls through other members) walk the table of
-//! [`operations!`](peerage_api::operations). [`admit_operation`] checks the rights before an
-//! operation is served, and [`Sight`] checks them for each item of its answer, so that no operation
-//! has to think of them.
+//! Each handler is a trait impl in the module of its topic, such as
+//! `impl Serve<RenameMember> for Agent` in `roster.rs`. The front ends (the Unix socket, HTTPS, and
+//! calls forwarded by other members) are generated from the
+//! [`operations!`](peerage_api::operations) table. [`admit_operation`] checks privileges before a
+//! handler runs, and [`Sight`] checks them for each item of the response, so handlers do not have
+//! to.
 
 mod access;
 mod agent;

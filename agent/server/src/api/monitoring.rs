@@ -1,4 +1,4 @@
-//! What monitoring asks of this node: whether it is ready, and its figures.
+//! The readiness check and the metrics snapshot of this node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +15,16 @@ use tokio::time::timeout;
 use super::redaction::NoticeFilter;
 use super::{Agent, Answer, WebStanding, members, status};
 
-/// How long the settings may take to answer before the node counts as not ready.
+/// Timeout for reading the settings. After it the node is not ready.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// Why a node is not ready. Strangers read this, so it names nothing of the node.
+/// Why a node is not ready. Unauthenticated clients see this, so it reveals no details of the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unready {
-    /// The agent was told to stop.
+    /// The agent is shutting down.
     #[error("the agent is stopping")]
     Stopping,
-    /// What is written does not get to the disk.
+    /// Writes to the disk fail.
     #[error("the disk does not take what is written")]
     Disk,
     /// The settings cannot be read.
@@ -32,37 +32,36 @@ pub enum Unready {
     Settings,
 }
 
-/// The figures of this node at one moment.
+/// A snapshot of this node's metrics.
 pub struct Figures {
-    /// What it says of itself.
+    /// The node's status.
     pub status: Status,
-    /// The members, as it sees them.
+    /// The members, as this node sees them.
     pub members: Vec<Member>,
-    /// What the mesh did since the agent started.
+    /// Mesh counters since the agent started.
     pub mesh: Totals,
-    /// With how many members there is a connection.
+    /// Number of connected members.
     pub peers: usize,
-    /// How many changes of settings it took in since the agent started.
+    /// Number of settings changes applied since the agent started.
     pub changes: u64,
-    /// How many documents stand in the folder for programs; `None` where it is turned off.
+    /// Document counts of the mirror directory, or `None` if it is disabled.
     pub mirror: Option<Counts>,
-    /// How the consumers of this node stand.
+    /// Status counts of this node's consumers.
     pub consumers: ConsumerCounts,
-    /// How its notifications stand.
+    /// Status counts of this node's notifications.
     pub notifications: NotifyCounts,
-    /// When the certificate of its pages ends, in milliseconds since 1970; `None` where there are no
-    /// pages.
+    /// Expiry of the web UI certificate, in Unix milliseconds. `None` if the web UI is not served.
     pub certificate_expires_ms: Option<u64>,
-    /// The same for each certificate of the settings that this node has, by name.
+    /// Name and expiry of each managed certificate on this node.
     pub certificates: Vec<(String, u64)>,
-    /// Its guests and engines.
+    /// This node's guests and engines.
     pub guests: Arc<Inventory>,
-    /// How often its guests were started and stopped.
+    /// Counters of guest power actions.
     pub power: PowerCounts,
 }
 
 impl Agent {
-    /// Finds out whether this node does its work.
+    /// Checks whether this node is ready to serve requests.
     ///
     /// # Errors
     /// [`Unready`].
@@ -81,7 +80,7 @@ impl Agent {
         }
     }
 
-    /// The figures of this node as of now.
+    /// Collects this node's current metrics.
     ///
     /// # Errors
     /// The settings cannot be read.

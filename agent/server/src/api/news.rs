@@ -1,4 +1,4 @@
-//! Tells open pages that something has changed, so that they look again.
+//! Change notifications, so that open web UI pages know when to reload.
 
 use std::sync::Arc;
 
@@ -9,24 +9,24 @@ use tokio::sync::watch;
 
 use super::Agent;
 
-/// What changes on a node, as a value to wait on.
+/// Waits for changes to the node's settings, membership, events or guests.
 pub struct News {
     node: Arc<Node>,
     happenings: watch::Receiver<u64>,
     guests: watch::Receiver<u64>,
     memberships: watch::Receiver<Option<Arc<Membership>>>,
-    /// What is on this node's disk; `None` where it is in no Data Center.
+    /// Progress of this node's stored replica. `None` if the node is not in a cluster.
     held: Option<watch::Receiver<Progress>>,
 }
 
 impl Agent {
-    /// What changes from now on.
+    /// Subscribes to future changes.
     pub fn news(&self) -> News {
         News::of(self.node.clone(), self.guests.news())
     }
 
-    /// A text that differs after each change of what pages show: of the settings, of who belongs, of who is
-    /// alive, of who may do what, of guests. It does not tell what nodes measure all the time, such as their load.
+    /// Returns a revision string that changes whenever settings, membership, member states,
+    /// permissions or guests do. Continuous measurements such as load do not affect it.
     pub fn edition(&self) -> String {
         let held = self.node.membership().map(|m| m.replica.progress().borrow().digest.clone());
         let held = held.as_deref().unwrap_or("-");
@@ -42,7 +42,7 @@ impl News {
         Self { node, happenings, guests, memberships, held }
     }
 
-    /// Returns after the next change.
+    /// Waits for the next change.
     pub async fn next(&mut self) {
         let held = async {
             match &mut self.held {
@@ -60,7 +60,7 @@ impl News {
             goes_on = held => goes_on,
         };
         if !goes_on {
-            // The node is in another Data Center now, or in none.
+            // The node has joined or left a cluster, so subscribe again.
             *self = Self::of(self.node.clone(), self.guests.clone());
         }
     }

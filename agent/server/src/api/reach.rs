@@ -1,5 +1,5 @@
-//! In words, how much of the Data Center this node reaches: where it may itself be cut off, it does
-//! not say which members are gone, and removes a member only if the caller insists.
+//! Messages and checks for a node that may itself be partitioned from the cluster. Such a node does
+//! not claim that other members are gone, and removes a member only with `--force`.
 
 use peerage_api::{ApiError, ErrorCode};
 use peerage_node::membership::Horizon;
@@ -8,10 +8,10 @@ use peerage_swim::liveness::{Standing, Why};
 
 use super::Answer;
 
-/// Checks whether a member may be removed from this Data Center on this node, without force.
+/// Checks that this node may remove a member without `--force`.
 ///
 /// # Errors
-/// [`ErrorCode::NeedsForce`], where this node reaches too few members to tell which are gone.
+/// [`ErrorCode::NeedsForce`] if this node reaches too few members to know which side has failed.
 pub(super) async fn check_removal(horizon: &Horizon, datacenter: &str, name: &str) -> Answer<()> {
     let sight = horizon.sight_after_asking().await;
     if !sight.needs_force_to_remove() {
@@ -29,7 +29,7 @@ pub(super) async fn check_removal(horizon: &Horizon, datacenter: &str, name: &st
     Err(ApiError::new(ErrorCode::NeedsForce, message).hint(hint))
 }
 
-/// What this node says of a member that is down, by what it sees of the others.
+/// Returns the message for an offline member, taking this node's own connectivity into account.
 pub(super) fn of_silent(why: &str, standing: &Standing, sight: &Sight) -> String {
     let never = standing.why == Why::NeverHeard || !standing.was_alive;
     let mut words = match (&sight.isolation, sight.tells_who_is_gone()) {
@@ -46,7 +46,7 @@ pub(super) fn of_silent(why: &str, standing: &Standing, sight: &Sight) -> String
     words
 }
 
-/// What this node says of a member that is in doubt.
+/// Returns the message for a suspect member.
 pub(super) fn of_doubted(why: String, sight: &Sight) -> String {
     match &sight.isolation {
         Some(isolation) => format!("{isolation}: look at this host first; {why}"),

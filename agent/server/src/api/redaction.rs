@@ -1,7 +1,7 @@
-//! Keeps the names of documents out of answers to callers who may not read them.
+//! Redacts document paths from responses to callers who may not read those documents.
 //!
-//! [`Sight::shows`] filters whole items. This module is for everything else that can name a
-//! document which the caller did not name: refusals, dry runs, notices and their events.
+//! [`Sight::shows`] filters whole items. This module covers everything else that can reveal a path
+//! which the caller did not supply: errors, dry runs, notices and their events.
 
 use peerage_api::deeds::{DocumentBack, LostField};
 use peerage_api::{ApiError, ErrorCode};
@@ -13,7 +13,7 @@ use peerage_types::notice::{NoticeKind, Told};
 use super::failure::not_written;
 use super::{Answer, Sight, admit};
 
-/// Stands in the place of the path of a document that the caller may not read.
+/// Placeholder for the path of a document that the caller may not read.
 pub(super) const HIDDEN: &str = "(hidden)";
 
 const READ: Verb = Verb::audit(Area::Settings);
@@ -31,18 +31,19 @@ impl Sight {
         decide(&self.policy, &self.caller, right).allows()
     }
 
-    /// Returns whether the caller may know of a certificate.
+    /// Returns whether the caller may see a certificate.
     pub(super) fn can_read_cert(&self, name: &str) -> bool {
         decide(&self.policy, &self.caller, Verb::audit(Area::Cert).on(Resource::Cert(name)))
             .allows()
     }
 
-    /// Returns a path, or [`HIDDEN`].
+    /// Returns `path` if the caller may read it, otherwise [`HIDDEN`].
     pub(super) fn name<'p>(&self, path: &'p str) -> &'p str {
         if self.can_read(path) { path } else { HIDDEN }
     }
 
-    /// Checks that the caller may write a document that the operation found by itself.
+    /// Checks that the caller may write a document that the operation selected, rather than the
+    /// request.
     pub(super) fn admit_indirect_write(&self, path: &Path) -> Answer<()> {
         let admitted =
             admit(&self.policy, &self.caller, WRITE.on(Resource::Setting(path.as_str())));
@@ -50,7 +51,8 @@ impl Sight {
             .map_err(|error| if self.can_read(path.as_str()) { error } else { hidden_refusal() })
     }
 
-    /// Converts a failed write to its answer. A full store lists its largest documents.
+    /// Converts a failed write to an API error. A quota error lists the largest documents, so
+    /// unreadable ones are dropped from it.
     pub(super) fn write_error(&self, mut failure: WriteFailure) -> ApiError {
         if let WriteFailure::Rule(WriteError::Full(full)) = &mut failure {
             full.largest.retain(|holder| self.can_read(holder.largest.as_str()));
@@ -73,7 +75,7 @@ pub(super) fn hidden_refusal() -> ApiError {
         .hint("limit it to a path on which you have settings.modify, or ask an administrator")
 }
 
-/// What a bulk revert changes, as far as the caller may know it.
+/// The changes of a bulk revert, redacted for the caller.
 #[derive(Default)]
 pub(super) struct RevertReport {
     pub(super) documents: Vec<DocumentBack>,
@@ -81,7 +83,8 @@ pub(super) struct RevertReport {
 }
 
 impl RevertReport {
-    /// Adds the fields of a document that are set, unset, and left because history lacks them.
+    /// Records which fields of a document are set, unset, or left unchanged because the history
+    /// lacks their earlier value.
     pub(super) fn add<'f>(
         &mut self,
         path: &Path,

@@ -1,14 +1,14 @@
-//! The check of rights that stands before every operation, and before every item of an answer.
+//! Authorization of every operation and of every item in a response.
 
 use std::sync::Arc;
 
 use peerage_api::{ApiError, ErrorCode, Item, Operation};
 use peerage_model::access::{Caller, Decision, Forwarded, Policy, Right, decide};
 
-/// Checks that the caller has this right.
+/// Checks that the caller has a privilege.
 ///
 /// # Errors
-/// [`ErrorCode::Forbidden`], with the right that is missing and the way to get it.
+/// [`ErrorCode::Forbidden`], naming the missing privilege and how to get it.
 pub fn admit(policy: &Policy, caller: &Caller, right: Right<'_>) -> Result<(), ApiError> {
     match decide(policy, caller, right) {
         Decision::Allowed(_) => Ok(()),
@@ -19,10 +19,11 @@ pub fn admit(policy: &Policy, caller: &Caller, right: Right<'_>) -> Result<(), A
     }
 }
 
-/// Checks that the caller may ask for this operation, as the request names its resource and its parts.
+/// Checks that the caller may run an operation on the resource and on each part that the request
+/// names.
 ///
 /// # Errors
-/// As [`admit`]; [`ErrorCode::Refused`], where another member asks for what is asked for here only.
+/// As [`admit`], or [`ErrorCode::Refused`] if another member forwards a local-only operation.
 pub fn admit_operation<O: Operation>(
     policy: &Policy,
     caller: &Caller,
@@ -38,7 +39,7 @@ pub fn admit_operation<O: Operation>(
     request.parts().into_iter().try_for_each(|part| admit(policy, caller, O::VERB.on(part)))
 }
 
-/// A caller with its policy: which items and names it gets to see.
+/// Decides which items and names a caller may see under a policy.
 #[derive(Debug, Clone)]
 pub struct Sight {
     pub(super) policy: Policy,
@@ -46,12 +47,12 @@ pub struct Sight {
 }
 
 impl Sight {
-    /// What this caller sees by this policy.
+    /// Creates the filter for a caller and a policy.
     pub fn new(policy: Policy, caller: Arc<Caller>) -> Self {
         Self { policy, caller }
     }
 
-    /// Whether an item is shown.
+    /// Returns whether the caller may see an item.
     pub fn shows(&self, item: &impl Item) -> bool {
         item.right().is_none_or(|right| decide(&self.policy, &self.caller, right).allows())
     }

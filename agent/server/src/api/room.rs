@@ -1,4 +1,4 @@
-//! How much room the settings take on this node, and how it gets room back.
+//! Quota usage of the settings on this node, and compaction.
 
 use peerage_api::settings::{CompactSettings, Compacted, Room};
 use peerage_api::{ApiError, ErrorCode};
@@ -10,7 +10,7 @@ use peerage_node::replica::ReplicaHandle;
 use super::failure::{member, not_written};
 use super::{Agent, Answer, Serve};
 
-/// The room that a replica takes, with the size of its journal.
+/// Returns a replica's quota usage, including the size of its journal.
 pub(super) fn room(replica: &Replica, journal_bytes: u64) -> Room {
     let room = replica.room();
     Room {

@@ -1,5 +1,4 @@
-//! Writes into the roster on request: a member is renamed, accepted or removed, or the Data Center is
-//! renamed.
+//! Handlers that write to the roster: rename, accept or remove a member, or rename the cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,8 +22,7 @@ use super::agent::to_the_end;
 use super::failure::{member, not_transacted, unresolved};
 use super::{Agent, Answer, Serve, reach};
 
-/// How long a removal waits for the members that are alive, the removed node among them, to hear of
-/// it.
+/// How long a removal waits to reach the online members, including the removed node.
 const TELL_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Serve<RenameMember> for Agent {
@@ -35,8 +33,7 @@ impl Serve<RenameMember> for Agent {
             .parse()
             .map_err(|e: roster::NameError| ApiError::new(ErrorCode::BadRequest, e.to_string()))?;
         let actor = caller.actor();
-        // The name is checked and written in one transaction, so no name is given twice on this
-        // node in between.
+        // Check and write in one transaction, so that this node cannot assign the name twice.
         let decide = move |_: &Replica, views: &Views| {
             let roster = &views.roster;
             let member = current(roster, &request.node)?;
@@ -45,7 +42,8 @@ impl Serve<RenameMember> for Agent {
                 let message = format!("the name {name} is taken by {}", holder.id.short());
                 return Err(ApiError::new(ErrorCode::Refused, message).hint("choose another"));
             }
-            // A member that has the name already keeps its claim to it.
+            // Write nothing if the name is unchanged, so that the member keeps its earlier claim to
+            // it.
             let is_news = member.given_name != name.as_str();
             let edits = is_news.then(|| (member_path(&member.id), Roster::renaming(&name)));
             Ok(((member.id, member.name.clone()), edits.into_iter().collect()))
@@ -139,7 +137,7 @@ async fn remove(node: &Node, caller: &Caller, request: RemoveMember) -> Answer<R
     put_out(node, caller, member.id, Word::First).await
 }
 
-/// Whether this node is the first to say that a member is to be out, or agrees with another.
+/// Whether this node requests a removal first, or confirms another node's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Word {
     First,
@@ -153,7 +151,7 @@ async fn put_out(node: &Node, caller: &Caller, id: NodeId, word: Word) -> Answer
     let is_there = expected.remove(&id);
     let at_ms = node.now().wall_ms;
     let decide = move |_: &Replica, views: &Views| {
-        // Another caller may have put the member out meanwhile.
+        // Another caller may have removed the member meanwhile.
         let roster = &views.roster;
         let member = removable(roster, me, &id.to_string(), word)?;
         let edits = vec![(member_path(&id), roster.removal(me, at_ms))];
@@ -166,7 +164,8 @@ async fn put_out(node: &Node, caller: &Caller, id: NodeId, word: Word) -> Answer
         Some(receipts) => receipts.until(deadline, |nodes| nodes.is_superset(&expected)).await,
         None => BTreeSet::new(),
     };
-    // What counts is what the roster says after the write.
+    // Report the roster's state after the write, once the member has had time to refute the
+    // removal.
     let deadline = Instant::now() + TELL_TIMEOUT;
     let mut views = membership.replica.views();
     let may_object = |views: &Views| views.roster.member(&id).is_some_and(Member::may_object);
@@ -185,7 +184,7 @@ async fn put_out(node: &Node, caller: &Caller, id: NodeId, word: Word) -> Answer
     })
 }
 
-/// Says why a member belongs although this node has just asked to remove it.
+/// Explains why a node is still a member although this node has just requested its removal.
 fn not_out_yet(member: &Member) -> ApiError {
     let Member { name, .. } = member;
     if member.asked_out().is_none() {
@@ -202,7 +201,7 @@ fn not_out_yet(member: &Member) -> ApiError {
     ))
 }
 
-/// The member that the caller means, if this node may put it out.
+/// Resolves a member and checks that this node may remove it.
 fn removable<'a>(roster: &'a Roster, me: NodeId, text: &str, word: Word) -> Answer<&'a Member> {
     let member = roster.resolve(text).map_err(|e| unresolved(&e))?;
     if member.id == me {

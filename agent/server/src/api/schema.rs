@@ -1,4 +1,4 @@
-//! The sections of the settings, as this version knows them.
+//! Handler that lists the settings sections which this version knows.
 
 use peerage_api::schema::{ListSections, SectionInfo};
 use peerage_api::{ApiError, ErrorCode};

@@ -1,4 +1,4 @@
-//! Secrets in the settings: sealed as they are written, opened for those who may see them.
+//! Secrets in the settings: encrypts them on write and decrypts them for authorized callers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use super::failure::not_written;
 use super::write_options::{Returns, WriteOptions};
 use super::{Agent, Answer, List, Serve, Sight, admit};
 
-/// How many nodes are named that have a key.
+/// Maximum number of key holders listed in a message.
 const HOLDERS_NAMED: usize = 3;
 
 impl Serve<ListExposed> for Agent {
@@ -45,7 +45,7 @@ impl Serve<ListExposed> for Agent {
 }
 
 impl Agent {
-    /// Lets a caller see the secrets of a document, and tells of it.
+    /// Checks that the caller may see a document's secrets, and emits an event that records it.
     pub(super) fn admit_revealing(&self, caller: &Caller, path: &str) -> Answer<()> {
         let policy = self.sign_in.rights().policy();
         admit(&policy, caller, Verb::audit(Area::Secrets).on(Resource::Setting(path)))?;
@@ -57,7 +57,7 @@ impl Agent {
     }
 }
 
-/// Puts the values in the place of the sealed ones. Answers with why others do not open.
+/// Decrypts the sealed fields in place. Returns the reason for each field that cannot be decrypted.
 pub(super) fn reveal(
     replica: &Replica,
     roster: &Roster,
@@ -75,13 +75,15 @@ pub(super) fn reveal(
     why
 }
 
-/// Whether a value was sealed before in this document, so that it may come back as it is.
+/// Returns whether this sealed value is in the document's history, in which case it may be written
+/// back unchanged.
 fn is_known(document: Option<&Document>, field: &Field, value: &Value) -> bool {
     let mut history = document.into_iter().flat_map(Document::history);
     history.any(|(change, _)| change.set.get(field) == Some(value))
 }
 
-/// Whether a field is a secret: by its section, or because it was one before.
+/// Returns whether a field is a secret. Its section decides. Outside of sections, a field is a
+/// secret if it has ever been sealed.
 fn is_secret(path: &Path, document: Option<&Document>, field: &Field, are_any: bool) -> bool {
     match Section::of(path.as_str()) {
         Some(_) => settings::is_secret(path.as_str(), field.as_str()),
@@ -124,7 +126,8 @@ pub(super) fn protect(replica: &Replica, mut edits: Edits, options: WriteOptions
             }
             let stored = document.and_then(|document| document.value(field.as_str()));
             supplied.insert((path.clone(), field.clone()));
-            // For other callers, keeping the ciphertext would confirm a guess.
+            // Reuse the ciphertext only if the caller may read secrets. Otherwise an unchanged
+            // value would confirm a guess.
             let is_same = |stored: &&Value| {
                 sight.can_read_secrets(path.as_str())
                     && replica.open(path, field, stored).as_ref() == Ok(value)

@@ -1,4 +1,4 @@
-//! How the agent serves an operation: [`Serve`], implemented once for each, beside its code.
+//! The [`Serve`] trait, which is implemented once per operation, and the types of its replies.
 
 use std::fs::File;
 use std::future::Future;
@@ -12,31 +12,31 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::{Due, List};
 
-/// An agent that can be asked for an operation.
+/// A handler for the operation `O`.
 ///
-/// The caller has the right when this is called. The future may be dropped at any await, when the
-/// caller hangs up; work that must be finished once it is begun is handed to a task.
+/// The caller has already been authorized. The future may be dropped at any await point if the
+/// caller disconnects, so work that must complete has to be spawned as a task.
 pub trait Serve<O: Operation>
 where
     O::Answer: Form,
 {
-    /// Does what is asked for.
+    /// Runs the operation.
     ///
     /// # Errors
-    /// Why it was not done, in words for whoever asked.
+    /// A user-facing error if the operation fails.
     fn serve(&self, caller: &Caller, operation: O)
     -> impl Future<Output = Answer<Reply<O>>> + Send;
 }
 
-/// A reply, or why there is none.
+/// The result of an API handler.
 pub type Answer<T> = Result<T, ApiError>;
 
-/// What the agent returns for an operation.
+/// The type that the handler of an operation returns.
 pub type Reply<O> = <<O as Operation>::Answer as Form>::Reply;
 
-/// How the agent holds an answer of this shape until it is told.
+/// Maps a response shape to the type that holds the response until it is sent.
 pub trait Form: Shape {
-    /// The answer, as far as it is made.
+    /// The response, which may be built lazily.
     type Reply: Send;
 }
 
@@ -60,43 +60,43 @@ impl Form for Raw {
     type Reply = FileSent;
 }
 
-/// A file that is sent.
+/// A file download.
 #[derive(Debug)]
 pub struct FileSent {
-    /// What its reader may call it.
+    /// The suggested file name.
     pub name: String,
-    /// The file, from its beginning on.
+    /// The open file, positioned at its start.
     pub file: File,
-    /// How large it is.
+    /// The size, in bytes.
     pub bytes: u64,
-    /// Kept until the file has been read.
+    /// Concurrency permit, held until the file has been read.
     pub turn: OwnedSemaphorePermit,
 }
 
-/// The items of a stream.
+/// A streamed response.
 pub struct Items<T> {
-    /// The steps, in order. The agent waits for no reader: items that a slow reader misses become a
-    /// gap, which the stream tells.
+    /// The steps, in order. The agent never waits for a reader: items that a slow reader misses are
+    /// reported as a gap.
     pub steps: mpsc::Receiver<Step<Due<T>>>,
-    /// When the stream ends by itself.
+    /// When the stream ends.
     pub end: End,
 }
 
-/// When a stream ends by itself, as its reader has asked; it may end earlier.
+/// The limits that the reader requested for a stream. The stream may end earlier.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct End {
-    /// After this time.
+    /// End after this duration.
     pub after: Option<Duration>,
-    /// After so many items that the reader gets to see.
+    /// End after this many items that are visible to the reader.
     pub items: Option<NonZeroU32>,
 }
 
-/// One step of a stream: the place to which the stream has come, and what it tells there. A reader
-/// that hands the place in again goes on behind it.
+/// One step of a stream: a cursor and an optional item. A reader can pass the cursor back to resume
+/// after it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Step<T> {
-    /// The place.
+    /// The cursor.
     pub id: String,
-    /// What is told; none where there is nothing to tell up to there.
+    /// The payload, or `None` if the step only advances the cursor.
     pub told: Option<Told<T>>,
 }

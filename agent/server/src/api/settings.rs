@@ -1,4 +1,4 @@
-//! The settings: read in one look at the replica, written through it.
+//! Handlers that read and write settings. Each read uses one snapshot of the replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use super::failure::{bad_name, member, not_written};
 use super::write_options::{Returns, WriteOptions};
 use super::{Agent, Answer, Due, List, Serve, Sight, fitting, secrets};
 
-/// About how many bytes it takes to say who wrote one field, and when.
+/// Estimated size of one field's metadata (author and time), in bytes.
 const META_BYTES: usize = 160;
 
 impl Serve<ListDocuments> for Agent {
@@ -53,7 +53,7 @@ async fn documents(node: &Node, request: ListDocuments) -> Answer<List<Document>
     Ok(listed(look, membership.roster(), request.full))
 }
 
-/// The documents as they were at a time. Those of which nothing is known any more are left out.
+/// Returns the documents as of `at_ms`. Omits documents whose history has been discarded.
 pub(super) fn then(
     replica: &Replica,
     roster: &Roster,
@@ -72,14 +72,14 @@ pub(super) fn then(
     replica.kept_documents(prefix).filter_map(document).collect()
 }
 
-/// One look at the documents whose paths begin so.
+/// Takes a snapshot of the documents below `prefix`.
 pub(super) fn look_at_all(replica: &Replica, prefix: &str) -> Vec<Says> {
     let mut look = Vec::new();
     replica.documents(prefix).for_each(|(_, document)| look.extend(says(document)));
     look
 }
 
-/// The documents of one look; with `full` also who wrote what.
+/// Converts a snapshot to a lazy list of documents. `full` adds the author of each field.
 pub(super) fn listed(look: Vec<Says>, roster: Arc<Roster>, full: bool) -> List<Document> {
     let held_bytes = size_of_val(&*look) + look.iter().map(Says::names_bytes).sum::<usize>();
     let mut look = look.into_iter().peekable();
@@ -119,7 +119,7 @@ async fn document(node: &Node, request: GetDocument) -> Answer<Due<StampedDocume
     look.await.map_err(not_written)?
 }
 
-/// A document as it shows, or as it was right after an earlier change.
+/// Returns a document's current state, or its state right after an earlier change.
 pub(super) fn shown(
     replica: &Replica,
     roster: Arc<Roster>,
@@ -167,7 +167,7 @@ pub(super) fn shown(
     }))
 }
 
-/// A document as it was right after an earlier change. Who wrote what is told by its history.
+/// Returns a document as of an earlier change, without authorship, which its history provides.
 fn as_of(
     replica: &Replica,
     roster: &Roster,
@@ -224,7 +224,7 @@ async fn set(node: &Node, sight: &Sight, request: SetFields) -> Answer<WriteOutc
     outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
 }
 
-/// How long a trial lasts for which somebody asks.
+/// Validates the requested duration of a trial.
 pub(super) fn lasting(span: Span) -> Answer<Duration> {
     let lasts = span.duration();
     if lasts.is_zero() || lasts > TRIAL_MAX {
@@ -234,7 +234,7 @@ pub(super) fn lasting(span: Span) -> Answer<Duration> {
     Ok(lasts)
 }
 
-/// The changes of a document that hold for a while.
+/// Returns a document's unconfirmed (trial) changes.
 fn tried(document: &replica::Document, roster: &Roster) -> Vec<Tried> {
     let tried = |tried: replica::Tried| {
         let (change, fields) = (tried.change, tried.fields);
@@ -251,14 +251,14 @@ fn tried(document: &replica::Document, roster: &Roster) -> Vec<Tried> {
     document.trials().into_iter().filter_map(tried).collect()
 }
 
-/// The fields of a document, each by its canonical name.
+/// Parses the field names and converts them to their canonical form.
 pub(super) fn named(fields: Fields) -> Answer<BTreeMap<Field, Value>> {
     let mut named = BTreeMap::new();
     for (name, value) in fields {
         let field = Field::named(&name).map_err(|e| bad_name(&e))?;
         if named.insert(field, value).is_some() {
-            // The two names differ as texts: one is written with a combining accent, one with the
-            // letter that has it.
+            // Two different strings can normalize to one name, such as a combining accent and the
+            // precomposed letter.
             let message = format!("the field {name:?} is set twice, in two ways of writing it");
             return Err(ApiError::new(ErrorCode::BadRequest, message));
         }
@@ -344,7 +344,7 @@ async fn settle(node: &Node, sight: &Sight, request: SettleConflict) -> Answer<W
     outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
 }
 
-/// The value of the edit that is meant; none where that edit took the field away.
+/// Returns the value of the side that `take` selects, or `None` if that side unset the field.
 fn taken(conflict: &replica::Conflict, take: &str, me: NodeId) -> Answer<Option<Value>> {
     let sides = || std::iter::once(&conflict.winner).chain(&conflict.losers);
     let is_meant = |side: &&replica::Side| match take {
@@ -371,7 +371,7 @@ fn taken(conflict: &replica::Conflict, take: &str, me: NodeId) -> Answer<Option<
     }
 }
 
-/// The edit that makes a document what it was after an earlier change.
+/// Returns the edit that restores a document to its state after an earlier change.
 fn reverting(
     document: Option<&replica::Document>,
     path: &str,
@@ -383,7 +383,7 @@ fn reverting(
     Ok(replica::Edit { set: then, unset, ..replica::Edit::default() })
 }
 
-/// The fields that a document had right after an earlier change.
+/// Returns the fields that a document had right after an earlier change.
 fn as_it_was(
     document: Option<&replica::Document>,
     path: &str,
@@ -423,7 +423,7 @@ async fn history(node: &Node, request: GetHistory) -> Answer<List<HistoryEntry>>
     look.await.map_err(not_written)?
 }
 
-/// What was written to a document, the newest first.
+/// Returns a document's history, newest first.
 pub(super) fn written(
     replica: &Replica,
     roster: Arc<Roster>,
@@ -458,7 +458,7 @@ pub(super) fn written(
     Ok(List::new(size_of_val(&*look), look.into_iter().map(entry)))
 }
 
-/// A conflict in one look: its field, and the changes on its sides, the winner first.
+/// A snapshot of a conflict: the field and the competing changes, winner first.
 type Contested = (Field, Vec<SignedChange>);
 
 impl Serve<ListConflicts> for Agent {
@@ -500,7 +500,7 @@ async fn conflicts(node: &Node) -> Answer<List<Conflict>> {
     Ok(List::new(size_of_val(&*look) + sides, look.into_iter().map(conflict)))
 }
 
-/// What a change says of a field; no value where the change takes the field away.
+/// Describes how a change sets a field. The value is `None` if the change unsets it.
 fn edit(change: &SignedChange, field: &Field, roster: &Roster) -> Edit {
     Edit {
         stamp: change.stamp().to_string(),
@@ -511,7 +511,7 @@ fn edit(change: &SignedChange, field: &Field, roster: &Roster) -> Edit {
     }
 }
 
-/// What a change wrote, in the terms of the api.
+/// Converts a change to its API representation.
 pub(super) fn written_change(change: &SignedChange, roster: &Roster) -> WrittenChange {
     WrittenChange {
         set: for_readers(&change.path, &change.set, roster),
@@ -520,18 +520,18 @@ pub(super) fn written_change(change: &SignedChange, roster: &Roster) -> WrittenC
     }
 }
 
-/// The part of a document that one change says. The change is shared, so that a look at many
-/// documents takes little memory.
+/// The fields of a document that come from one change. The change is shared, so a snapshot of many
+/// documents uses little memory.
 pub(super) struct Says {
     change: SignedChange,
-    /// Whether the change is a trial that is over, so that it says what was there before.
+    /// Whether the change is an expired trial, which contributes the previous values instead.
     is_over: bool,
-    /// The fields that the change says, in their order; `None` where it says all that it sets.
+    /// The fields that the change contributes, sorted. `None` means all fields that it sets.
     only: Option<Box<[Field]>>,
 }
 
 impl Says {
-    /// The fields that the change says, with their values.
+    /// Returns the contributed fields with their values.
     fn fields(&self) -> impl Iterator<Item = (&Field, &Value)> {
         let says =
             |field: &Field| self.only.as_ref().is_none_or(|only| only.binary_search(field).is_ok());
@@ -542,15 +542,15 @@ impl Says {
         all.iter().filter(move |(field, _)| says(field))
     }
 
-    /// How many bytes the names of the fields take.
+    /// Returns the memory used by the field names, in bytes.
     fn names_bytes(&self) -> usize {
         let only = self.only.as_deref().unwrap_or_default();
         only.iter().map(|field| size_of::<Field>() + field.as_str().len()).sum()
     }
 }
 
-/// The changes that say a document, in one look. A list of documents holds those of each document,
-/// one after the other.
+/// Takes a snapshot of a document, with one fragment per contributing change. In a list, the
+/// fragments of each document are adjacent.
 pub(super) fn says(document: &replica::Document) -> Vec<Says> {
     let mut by_change: BTreeMap<Dot, (SignedChange, Vec<Field>)> = BTreeMap::new();
     for (field, _, change) in document.fields() {
@@ -565,7 +565,7 @@ pub(super) fn says(document: &replica::Document) -> Vec<Says> {
     by_change.into_values().map(says).collect()
 }
 
-/// About how many bytes these fields take as JSON.
+/// Estimates the JSON size of these fields, in bytes.
 pub(super) fn bytes_of(look: &[Says]) -> usize {
     let bytes = |(says, field): (&Says, &Field)| {
         field.as_str().len() + says.change.weight(field).max(INLINE_BYTES_MAX)
@@ -574,17 +574,17 @@ pub(super) fn bytes_of(look: &[Says]) -> usize {
     all.map(bytes).sum()
 }
 
-/// About how many bytes it takes to say who wrote each field.
+/// Estimates the size of the per-field metadata, in bytes.
 fn meta_bytes(look: &[Says]) -> usize {
     look.iter().map(|says| says.fields().count() * META_BYTES).sum()
 }
 
-/// The fields that a document shows, in the terms of the api.
+/// Converts a document's snapshot to API fields.
 pub(super) fn fields_of(look: &[Says], roster: &Roster) -> Fields {
     look.iter().flat_map(|says| for_readers(&says.change.path, says.fields(), roster)).collect()
 }
 
-/// Fields of a document in the terms of the api.
+/// Converts stored fields to their API representation.
 pub(super) fn for_readers<'f>(
     path: &Path,
     fields: impl IntoIterator<Item = (&'f Field, &'f Value)>,

@@ -1,4 +1,4 @@
-//! This node: how it is doing, and its ways into a Data Center and out of one.
+//! Handlers for this node's status and lifecycle: create, join, reconnect, reset and leave.
 
 use peerage_api::node::{
     CheckJoin, ClockStatus, Create, CreateDataCenter, Created, Departure, GetStatus, IdentityReset,
@@ -31,7 +31,7 @@ impl Serve<GetStatus> for Agent {
     }
 }
 
-/// How a node is doing.
+/// Collects the status of this node.
 pub(super) async fn status(agent: &Agent, filter: NoticeFilter) -> Answer<Status> {
     let counts = members::counts(&agent.node);
     let node = &agent.node;
@@ -168,8 +168,8 @@ async fn join(node: &Node, request: Join) -> Answer<Joined> {
     let joined = node.join(&token, password.as_deref(), name.as_deref(), replace).await;
     let (membership, seed, already) = match joined {
         Ok((membership, seed)) => (membership, seed, false),
-        // Join Information of the same Data Center is not refused: it tells where the other members
-        // are now.
+        // Accept Join Information for the node's own cluster: it provides the current addresses of
+        // other members.
         Err(NodeError::AlreadyMember { id, .. }) if leads_to(&token, id) => {
             if let Some(name) = name.filter(|name| *name != node.name()) {
                 let is = node.name();
@@ -237,7 +237,7 @@ impl Serve<CheckJoin> for Agent {
     }
 }
 
-/// Whether Join Information is of this Data Center.
+/// Returns whether Join Information belongs to this cluster.
 fn leads_to(token: &str, datacenter: DataCenterId) -> bool {
     let information = JoinInformation::parse(token);
     information.is_ok_and(|i| i.invitation.terms().datacenter == datacenter)

@@ -1,4 +1,4 @@
-//! Streams of happenings and of changes, for readers that follow them.
+//! Handlers that stream events and settings changes.
 
 use std::future::{Future, ready};
 use std::num::NonZeroU32;
@@ -22,11 +22,11 @@ use super::settings::{Says, bytes_of, fields_of, says, written_change};
 use super::trials::made_by_trial;
 use super::{Agent, Answer, Due, End, Items, Serve, Sight, Step, admit_operation};
 
-/// How many items wait for a reader; each keeps in memory the changes that say a whole document.
+/// Maximum number of items queued for a reader. Each retains the changes of a whole document.
 const ITEMS_MAX: usize = 1;
 
-/// How often a reader is told its place if nothing else was told. Otherwise the place of a reader
-/// that sees few items would fall behind what is held.
+/// Interval at which an idle stream sends its cursor. Without it, the cursor of a reader that sees
+/// few items would fall out of the retained range.
 const PLACE_EVERY: Duration = Duration::from_secs(15);
 
 impl Serve<FollowEvents> for Agent {
@@ -43,11 +43,10 @@ impl Serve<FollowEvents> for Agent {
 }
 
 impl Agent {
-    /// The latest events that are wanted, as far as the caller may look at them: the latest first, at most
-    /// `most`.
+    /// Returns up to `most` events that match `wanted` and that the caller may see, newest first.
     ///
     /// # Errors
-    /// The caller may look at no events.
+    /// The caller may not read events.
     pub fn latest_events(
         &self,
         caller: &Arc<Caller>,
@@ -104,7 +103,8 @@ fn end(lasts: Option<Span>, limit: Option<NonZeroU32>) -> End {
     End { after: lasts.map(Span::duration), items: limit }
 }
 
-/// The steps of a stream that tells of each thing what `tell` makes of it, if it makes anything.
+/// Spawns a task that maps each feed entry to a stream step. Entries that map to `None` only
+/// advance the cursor.
 fn told<T, U, F>(
     mut followed: Following<T>,
     tell: impl Fn(Numbered<T>) -> F + Send + 'static,
@@ -119,7 +119,7 @@ where
         let mut step = Step { id: followed.from, told: None };
         let mut places = interval(PLACE_EVERY);
         places.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // The first place is told at once: a stream may break before any item comes.
+        // Send the first cursor immediately, because the stream may break before any item arrives.
         let mut unsaid = true;
         loop {
             tokio::select! {
@@ -148,7 +148,7 @@ where
     items
 }
 
-/// A change with its document, as it stands at the moment of telling.
+/// Converts a change to a stream item that includes the document's current state.
 async fn watched(node: &Node, numbered: Numbered<SignedChange>) -> Due<WatchedChange> {
     let Numbered { id, thing: change, .. } = numbered;
     let membership = node.membership();

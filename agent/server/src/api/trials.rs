@@ -1,4 +1,4 @@
-//! Changes of settings that hold for a while: somebody confirms them, or they are over.
+//! Confirmed commits: a trial change is rolled back unless it is confirmed in time.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ async fn confirm(node: &Node, sight: &Sight, request: ConfirmTrial) -> Answer<Wr
             return Err(ApiError::new(ErrorCode::NotFound, message)
                 .hint(format!("`peerage settings history {named}` shows trials that are over")));
         }
-        // What it holds was checked when it was tried.
+        // The values were validated when the trial started.
         let mut edit = replica::Edit { if_tag: if_match, ..replica::Edit::default() };
         for (field, value) in fields {
             match value {
@@ -44,7 +44,8 @@ async fn confirm(node: &Node, sight: &Sight, request: ConfirmTrial) -> Answer<Wr
     outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
 }
 
-/// What a trial made of its fields, as they are now: it may be over, or somebody has written since.
+/// Returns the current values of the fields that a trial touched. The trial may have expired or
+/// been overwritten since.
 pub(super) fn made_by_trial(change: &SignedChange, now: Option<&Fields>) -> WrittenChange {
     let touched: BTreeSet<String> = change.touched().map(Field::to_string).collect();
     let now = now.into_iter().flatten().filter(|(field, _)| touched.contains(*field));

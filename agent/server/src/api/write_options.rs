@@ -2,22 +2,23 @@
 
 use super::Sight;
 
-/// Whether a document becomes again what it was. Then it may also be what no new write may make it.
+/// How much of the document a write reverts. A revert may restore values that validation would
+/// reject in a new write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Returns {
-    /// It does not.
+    /// Not a revert.
     No,
-    /// One of its fields does, so a field may change that stays as it is otherwise.
+    /// One field is reverted, so an otherwise immutable field may change.
     OneField,
-    /// All of it does, and it may be older than its section.
+    /// The whole document is reverted, and may predate its section's schema.
     Whole,
 }
 
-/// Who asks for a write, and how it is validated.
+/// The caller of a write, and how the write is validated.
 #[derive(Clone, Copy)]
 pub(super) struct WriteOptions<'a> {
     pub(super) sight: &'a Sight,
-    /// Whether the document becomes again what it was.
+    /// How much of the document the write reverts.
     pub(super) returns: Returns,
     /// Whether all values are secrets.
     pub(super) all_secret: bool,

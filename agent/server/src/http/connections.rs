@@ -1,4 +1,4 @@
-//! The connections to the socket: taken in, bounded, and ended.
+//! The accept loop of the Unix socket, with connection limits and graceful shutdown.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -27,34 +27,34 @@ use super::places::{Holder, Places, Size, Taken};
 use super::request::REFUSED_BYTES_MAX;
 use super::socket::Socket;
 
-/// How many connections are open at once: 512.
+/// Limit on open connections, 512 in total.
 const CONNECTIONS: Size = Size { own: 64, rest: 384 };
 
-/// How many further callers are told at once that there is no place, and for how long each may
-/// listen. A caller beyond those is disconnected without a word.
+/// Limit on connections that are being sent a "busy" error, each for at most `REFUSING_MAX`.
+/// Further connections are closed without a response.
 const REFUSALS: Size = Size { own: 4, rest: 32 };
 pub(super) const REFUSING_MAX: Duration = Duration::from_secs(2);
 
-/// How often the log tells that callers were refused.
+/// Minimum interval between log lines about refused connections.
 const REFUSED_TOLD_EVERY: Duration = Duration::from_secs(60);
 
-/// How long a request's head may take to arrive, and a connection may idle between requests.
+/// Timeout for receiving request headers, and for idle connections between requests.
 pub(super) const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a caller may read nothing of an answer that is there for it.
+/// Write timeout: how long a client may read nothing of a pending response.
 pub(super) const STALL_MAX: Duration = Duration::from_secs(30);
 
-/// How many bytes are buffered for each connection.
+/// Buffer size per connection, in bytes.
 pub(super) const BUFFER_BYTES: usize = 32 * 1024;
 
-/// How long requests under way may take to end once the agent stops.
+/// Grace period for in-flight requests at shutdown.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// How long to pause when the host has no more files to give.
+/// Delay after `accept` fails, such as when file descriptors run out.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Serves the router on the socket until `shutdown`, then lets requests under way end, for five
-/// seconds at most, and takes the socket's file away.
+/// Serves the router on the socket until `shutdown`. Then removes the socket file and gives
+/// in-flight requests up to five seconds to finish.
 pub async fn serve(socket: Socket, router: Router, shutdown: CancellationToken) {
     let places = Places::new(CONNECTIONS, agent_uid());
     let refusals = Places::new(REFUSALS, agent_uid());
@@ -71,7 +71,7 @@ pub async fn serve(socket: Socket, router: Router, shutdown: CancellationToken) 
         let (holder, stream) = match caller {
             Ok(caller) => caller,
             Err(error) => {
-                // If the descriptors are used up, a notice tells so.
+                // A notice reports file descriptor exhaustion, so the debug level is enough.
                 debug!(%error, "a connection could not be taken in");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
@@ -103,7 +103,7 @@ pub async fn serve(socket: Socket, router: Router, shutdown: CancellationToken) 
     all_ended(connections).await;
 }
 
-/// Lets the requests under way end, for five seconds at most.
+/// Waits up to five seconds for in-flight requests to finish.
 pub(super) async fn all_ended(mut connections: JoinSet<()>) {
     let all_ended = async { while connections.join_next().await.is_some() {} };
     if timeout(GRACE, all_ended).await.is_err() {
@@ -124,15 +124,15 @@ async fn serve_one(stream: UnixStream, peer: Peer, router: Router, shutdown: Can
     }
 }
 
-/// HTTP/1.1, with the bounds of every listener.
+/// Returns an HTTP/1.1 server builder with the limits that all listeners share.
 pub(super) fn http1() -> http1::Builder {
     let mut http1 = http1::Builder::new();
     http1.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(BUFFER_BYTES);
     http1
 }
 
-/// Serves a connection to its end. After `shutdown` the requests that are under way are still answered, for
-/// 30 seconds at most, and no others are taken.
+/// Serves a connection until it closes. After `shutdown`, accepts no new requests and gives
+/// in-flight ones up to 30 seconds.
 pub(super) async fn until<C: GracefulConnection>(
     shutdown: impl Future<Output = ()>,
     connection: C,
@@ -156,7 +156,7 @@ fn no_place(taken: Taken) -> ApiError {
     ApiError::new(ErrorCode::Busy, message).hint(hint)
 }
 
-/// Answers the first request with why there is no place, and ends the connection.
+/// Responds to the first request with an error, then closes the connection.
 async fn refuse_one(stream: UnixStream, why: ApiError) {
     let refuse = service_fn(move |request: hyper::Request<Incoming>| {
         let response = refused(&why);
@@ -173,7 +173,7 @@ async fn refuse_one(stream: UnixStream, why: ApiError) {
     }
 }
 
-/// Throws away the body that the caller sends, so that the caller gets to read the answer.
+/// Discards the request body, so that the client gets to read the response.
 pub(super) async fn drain(mut body: Incoming) {
     let mut length = 0;
     while let Some(Ok(frame)) = body.frame().await {
@@ -184,7 +184,7 @@ pub(super) async fn drain(mut body: Incoming) {
     }
 }
 
-/// The callers that found no place since the log last told of some.
+/// Rate-limits the log line about refused connections.
 #[derive(Debug, Default)]
 pub(super) struct Refused {
     count: u64,

@@ -1,4 +1,4 @@
-//! A file as an answer: read piece by piece, as its reader takes it.
+//! File downloads, streamed in chunks at the client's pace.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -12,13 +12,13 @@ use tokio::task::spawn_blocking;
 
 use crate::api::FileSent;
 
-/// The kind of such an answer.
+/// The content type of a download.
 pub(super) const FILE: &str = "application/octet-stream";
 
-/// How much of a file is in memory for each reader.
+/// Chunk size in bytes, which is all that is in memory per download.
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// The response with this file, which a browser saves.
+/// Returns a response that streams the file as an attachment.
 pub fn file(FileSent { name, file, bytes, turn }: FileSent) -> Response {
     let headers = [
         (CONTENT_TYPE, FILE.to_owned()),
@@ -31,7 +31,7 @@ pub fn file(FileSent { name, file, bytes, turn }: FileSent) -> Response {
 
 type Reading = (File, OwnedSemaphorePermit);
 
-/// The next piece, read on a thread that may wait for the disk.
+/// Reads the next chunk on a blocking thread.
 async fn next((mut file, turn): Reading) -> io::Result<Option<(Bytes, Reading)>> {
     let reading = spawn_blocking(move || {
         let mut piece = vec![0; PIECE_BYTES];

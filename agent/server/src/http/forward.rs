@@ -1,4 +1,5 @@
-//! Calls through other nodes, as HTTP over the mesh: handed on from here, and answered here.
+//! Proxies API calls to other nodes as HTTP over the mesh, and serves the calls that they forward
+//! to this node.
 
 use std::collections::HashMap;
 use std::future::ready;
@@ -38,31 +39,32 @@ use super::places::{Holder, Place, Places, Size};
 use super::request::signed_in;
 use crate::api::{Agent, Calls, OtherNode, Target};
 
-/// How many calls through other nodes are under way here at once.
+/// Maximum number of forwarded calls served concurrently.
 const CALLS_MAX: usize = 256;
 
-/// How many calls are forwarded to one node at once. It takes 96 sessions of a peer, and a quarter of
-/// these stays free for what the two nodes have to tell each other.
+/// Limit on concurrent calls forwarded to one node. A node accepts 96 sessions per peer, and a
+/// quarter of them is left for the nodes' own traffic.
 const FORWARDED: Size = Size { own: 12, rest: 48 };
 
-/// The headers that go with a request to another node. Others say who the caller is, which the node
-/// itself has found out.
+/// Request headers that are forwarded. Credentials are not, because this node has already
+/// authenticated the caller.
 const HANDED_ON: [HeaderName; 5] =
     [ACCEPT, CONTENT_TYPE, CONTENT_LENGTH, IF_MATCH, HeaderName::from_static("last-event-id")];
 
-/// The headers of an answer that are passed on. Others are about the connection, or would speak to a
-/// browser in this node's name.
+/// Response headers that are passed back. Others concern the connection, or would let the other
+/// node control a browser under this node's origin.
 const HANDED_BACK: [HeaderName; 3] = [CONTENT_TYPE, CONTENT_LENGTH, ETAG];
 
 const JSON: &str = "application/json";
 
-/// The kinds of answers that the api has. A page would run in this node's name.
+/// Content types that the API returns. HTML is excluded because it would run under this node's
+/// origin.
 const KINDS: [&str; 3] = [JSON, "text/event-stream", FILE];
 
-/// The header that names the node which gave an answer.
+/// Response header that names the node which served the request.
 const ANSWERED_BY: HeaderName = HeaderName::from_static("x-peerage-node");
 
-/// The routes below `nodes/NAME/`: those of this router, answered by that node.
+/// Returns the routes below `nodes/NAME/`, which forward the routes of `router` to that node.
 pub(super) fn through_nodes(agent: Agent, router: &Router) -> Router {
     let front = Front { agent, router: router.clone(), places: Arc::default() };
     Router::new().route(&format!("{ROOT}nodes/{{node}}/{{*rest}}"), any(forward)).with_state(front)
@@ -71,14 +73,14 @@ pub(super) fn through_nodes(agent: Agent, router: &Router) -> Router {
 #[derive(Clone)]
 struct Front {
     agent: Agent,
-    /// Answers where this node itself is named.
+    /// Serves requests that name this node itself.
     router: Router,
-    /// The places for calls that are forwarded, for each node.
+    /// The limiter of forwarded calls for each target node.
     places: Arc<Mutex<HashMap<NodeId, Places>>>,
 }
 
 impl Front {
-    /// A place among the calls to a node, which is kept until the answer has been read.
+    /// Acquires a permit for a call to `node`. It is held until the response has been read.
     fn place(&self, node: &OtherNode, holder: Holder) -> Result<Place, ApiError> {
         let mut all = self.places.lock().unwrap_or_else(PoisonError::into_inner);
         let places = all.entry(node.id).or_insert_with(|| Places::new(FORWARDED, agent_uid()));
@@ -116,7 +118,7 @@ async fn forward(
     answered.await.unwrap_or_else(|error: ApiError| refused(&error))
 }
 
-/// The path that the other node is asked for, with the query: what stands behind the node's name.
+/// Returns the path and query to request from the other node: the part after the node's name.
 fn beyond(uri: &Uri) -> Result<Uri, ApiError> {
     let path = uri.path_and_query().map_or("", |path| path.as_str());
     let rest = path.strip_prefix(ROOT).and_then(|rest| rest.strip_prefix("nodes/"));
@@ -126,8 +128,8 @@ fn beyond(uri: &Uri) -> Result<Uri, ApiError> {
     })
 }
 
-/// Answers here. Of what goes with the request only the caller is kept: the parts of the path belong to
-/// the route that it came by.
+/// Serves the request locally. Keeps only the extensions that identify the caller, because the path
+/// parameters belong to the forwarding route.
 async fn here(router: Router, asking: Asking, mut request: Request, path: Uri) -> Response {
     let holder = request.extensions_mut().remove::<Holder>();
     request.extensions_mut().clear();
@@ -140,7 +142,7 @@ async fn here(router: Router, asking: Asking, mut request: Request, path: Uri) -
     response
 }
 
-/// The request as it goes to another node.
+/// Builds the request to send to the other node.
 fn handed_on(request: Request, path: Uri) -> hyper::Request<Body> {
     let (parts, body) = request.into_parts();
     let mut outgoing = hyper::Request::new(body);
@@ -151,7 +153,7 @@ fn handed_on(request: Request, path: Uri) -> hyper::Request<Body> {
     outgoing
 }
 
-/// Passes on the answer of another node piece by piece, for as long as the caller `is_valid`.
+/// Streams the other node's response to the client for as long as `is_valid` returns true.
 fn handed_back(
     answer: hyper::Response<Incoming>,
     node: &str,
@@ -188,8 +190,8 @@ fn media_type(headers: &HeaderMap) -> Option<&str> {
     headers.get(CONTENT_TYPE)?.to_str().ok()?.split(';').next()
 }
 
-/// Returns a check that the caller is still who the other node is told: its session or token is
-/// valid, and a user of this host has not left the group. The other node cannot know that.
+/// Returns a check that the forwarded identity is still valid: the session or token has not ended,
+/// and a local user has not left the group. The other node cannot check this.
 fn validity(
     asking: Asking,
     caller: &Arc<Caller>,
@@ -206,7 +208,7 @@ fn only(names: &[HeaderName], headers: &HeaderMap) -> HeaderMap {
     names.iter().filter_map(has).collect()
 }
 
-/// Serves the router to callers for whom other members ask, until `shutdown`.
+/// Serves calls that other members forward, until `shutdown`.
 pub async fn serve_calls(mut calls: Calls, router: Router, shutdown: CancellationToken) {
     let room = Arc::new(Semaphore::new(CALLS_MAX));
     loop {

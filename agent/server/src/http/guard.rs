@@ -1,8 +1,8 @@
-//! What every answer over HTTPS carries, and which requests of browsers are refused.
+//! Security headers for every HTTPS response, and CSRF protection.
 //!
-//! A request that changes something must come from a page of this node: a page of another site can
-//! make a browser send one, with the ticket of whoever sits before it. The headers keep our pages from
-//! loading anything from elsewhere, and other sites from showing ours in a frame.
+//! A state-changing request must come from this node's own origin, because another site could make
+//! a browser send one with the user's session ticket. The headers stop the web UI from loading
+//! anything from other origins, and stop other sites from framing it.
 
 use axum::Router;
 use axum::body::Body;
@@ -18,12 +18,13 @@ use tower_http::csrf::{ConfigError, CsrfLayer, ProtectionError};
 
 use super::json::refused;
 
-/// Nothing is loaded from another origin, and no script or style stands in a page itself.
+/// The Content Security Policy: nothing from other origins, and no inline scripts or styles.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                       connect-src 'self'; form-action 'self'; base-uri 'none'; \
                       frame-ancestors 'none'";
 
-/// No header asks for HTTPS alone (HSTS): browsers would apply it to every port of the host.
+/// Headers of every response. HSTS is omitted because browsers would apply it to every port of the
+/// host.
 const HEADERS: [(HeaderName, &str); 5] = [
     (CONTENT_SECURITY_POLICY, POLICY),
     (X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -32,11 +33,11 @@ const HEADERS: [(HeaderName, &str); 5] = [
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
 ];
 
-/// The router, guarded. `trusted_origins` are those of proxies that hand on another host name than
-/// browsers ask for, such as `https://dc.example.org`.
+/// Adds CSRF protection and security headers to a router. `trusted_origins` lists the public
+/// origins of proxies that rewrite the host name, such as `https://dc.example.org`.
 ///
 /// # Errors
-/// One of them is no origin.
+/// An entry of `trusted_origins` is not a valid origin.
 pub fn guarded(router: Router, trusted_origins: &[String]) -> Result<Router, ConfigError> {
     let mut csrf = CsrfLayer::new();
     for origin in trusted_origins {
@@ -59,7 +60,7 @@ async fn with_headers(request: Request, next: Next) -> Response {
     for (name, value) in HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
     }
-    // What a page shows is only for whoever is signed in.
+    // Responses are specific to the signed-in user, so forbid caching by default.
     headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
     response
 }

@@ -1,5 +1,5 @@
-//! Finds out who asks, before a request is read: by the connection, by a token, or by the ticket of a
-//! session.
+//! Authentication middleware. Identifies the caller from the connection, a bearer token or a
+//! session ticket before the request body is read.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,18 +16,18 @@ use peerage_services::access::{Asking, NotSignedIn, SignIn, SignedIn, Stranger, 
 
 use super::peer::{Door, Peer};
 
-/// The header by which an open page says that it asks by itself.
+/// Header that marks an automatic page refresh, as opposed to user activity.
 const REFRESH: &str = "x-refresh";
 
-/// Puts [`Asking`] and the [`Holder`](super::places::Holder) to each request, and the renewed ticket to
-/// its answer.
+/// Adds [`Asking`] and the [`Holder`](super::places::Holder) to each request's extensions, and a
+/// renewed ticket to its response.
 pub(super) async fn identify(
     State(sign_in): State<SignIn>,
     mut request: Request,
     next: Next,
 ) -> Response {
     let Some(peer) = request.extensions_mut().remove::<Peer>() else {
-        // A request without a peer is refused where it is read.
+        // A request without a peer is rejected later, when it is parsed.
         return next.run(request).await;
     };
     let (asking, holder, renewed) = match peer.door {
@@ -40,7 +40,7 @@ pub(super) async fn identify(
     request.extensions_mut().insert(asking);
     request.extensions_mut().insert(holder);
     let mut response = next.run(request).await;
-    // An answer that says how long it may be kept could be kept with the ticket of one, for all.
+    // Do not add the ticket to a cacheable response: a shared cache could serve it to other users.
     let has = |name| response.headers().contains_key(name);
     if let Some(renewed) = renewed.filter(|_| !has(SET_COOKIE) && !has(CACHE_CONTROL)) {
         response.headers_mut().append(SET_COOKIE, cookie(&renewed));
@@ -56,7 +56,7 @@ fn recognised(
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     let from = Visitor { address, browser: text(USER_AGENT).map(str::to_owned) };
     let refused = |why: NotSignedIn| Err(Stranger::Refused(why));
-    // A program that shows a token means it, whatever else it sends.
+    // A bearer token takes precedence over a cookie.
     if let Some(token) = text(AUTHORIZATION).and_then(bearer) {
         let who = sign_in.by_token(token).map(Arc::new).or_else(refused);
         return (Asking { who, from: Some(from), ticket: None }, None);
@@ -64,7 +64,7 @@ fn recognised(
     let Some(ticket) = ticket(headers) else {
         return (Asking { who: Err(Stranger::Silent), from: Some(from), ticket: None }, None);
     };
-    // An open page that follows events, or asks for itself anew, is no person who does something.
+    // Event streams and automatic refreshes do not count as user activity.
     let follows = text(ACCEPT).is_some_and(|accept| accept.contains("text/event-stream"));
     let is_active = !follows && !headers.contains_key(REFRESH);
     match sign_in.by_ticket(ticket, &from, is_active) {
@@ -88,7 +88,7 @@ fn ticket(headers: &HeaderMap) -> Option<&str> {
     cookie_value(headers, COOKIE_NAME)
 }
 
-/// What a browser has kept under this name.
+/// Returns the value of the cookie named `wanted`.
 pub fn cookie_value<'h>(headers: &'h HeaderMap, wanted: &str) -> Option<&'h str> {
     let cookies = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
     let mut pairs =
@@ -96,14 +96,14 @@ pub fn cookie_value<'h>(headers: &'h HeaderMap, wanted: &str) -> Option<&'h str>
     pairs.find(|(name, _)| name.trim() == wanted).map(|(_, value)| value.trim())
 }
 
-/// The header that hands a browser its ticket.
+/// Returns the `Set-Cookie` value that stores a session ticket.
 pub fn cookie(signed_in: &SignedIn) -> HeaderValue {
     let attributes = "Path=/; Secure; HttpOnly; SameSite=Lax";
     let text = format!("{COOKIE_NAME}={}; {attributes}", signed_in.ticket);
     HeaderValue::try_from(text).expect("a ticket is base64")
 }
 
-/// The header that takes the ticket away from a browser.
+/// Returns the `Set-Cookie` value that deletes the session ticket.
 pub fn no_cookie() -> HeaderValue {
     let text = format!("{COOKIE_NAME}=; Path=/; Secure; HttpOnly; SameSite=Lax; Max-Age=0");
     HeaderValue::try_from(text).expect("it is ASCII")

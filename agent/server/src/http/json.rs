@@ -1,4 +1,4 @@
-//! Answers in JSON, and the one form of every failure.
+//! JSON responses, and the common format of all errors.
 
 use axum::body::Body;
 use axum::http::StatusCode;
@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use peerage_api::ApiError;
 use serde::Serialize;
 
-/// A value as JSON.
+/// Serializes a value to JSON.
 pub(super) fn json(value: &impl Serialize) -> Vec<u8> {
     let mut bytes = Vec::new();
     write_json(&mut bytes, value);
@@ -18,12 +18,12 @@ pub(super) fn write_json(bytes: &mut Vec<u8>, value: &impl Serialize) {
     serde_json::to_writer(bytes, value).expect("outputs are maps with text keys");
 }
 
-/// The response with this body, which is JSON.
+/// Returns a response with a JSON body.
 pub(super) fn in_json(status: StatusCode, body: Body) -> Response {
     (status, [(CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-/// The response that tells why there is no answer.
+/// Converts an API error to an HTTP response.
 pub fn refused(error: &ApiError) -> Response {
     let mut bytes = json(error);
     bytes.push(b'\n');

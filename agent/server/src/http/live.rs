@@ -1,5 +1,6 @@
-//! The stream that every open page follows: a beat, so that the page knows that its node is there, with the
-//! edition of what pages show. A page that holds another edition asks for itself anew.
+//! The server-sent event stream that every open web UI page follows. Each heartbeat shows that the
+//! node is up and carries the current revision. A page with a different revision reloads its
+//! content.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -17,21 +18,21 @@ use super::request::signed_in;
 use super::stream::Streams;
 use crate::api::{Agent, News};
 
-/// Where the stream is.
+/// URL path of the stream.
 pub(super) const PATH: &str = "/live";
 
-/// How often a page hears that its node is there.
+/// Interval between heartbeats.
 const BEAT: Duration = Duration::from_secs(2);
 
-/// A page is told of changes no more often than this, so that many at once cost little.
+/// Minimum interval between notifications, which coalesces bursts of changes.
 const TOGETHER: Duration = Duration::from_millis(200);
 
-/// One open page.
+/// The stream state of one open page.
 struct Page {
     agent: Agent,
     asking: Asking,
     news: News,
-    /// When the last beat was.
+    /// Time of the last heartbeat.
     told: Option<Instant>,
     _place: Place,
 }
@@ -55,7 +56,8 @@ pub(super) async fn live(
 }
 
 impl Page {
-    /// The edition at the next beat; `None` once whoever looks is not signed in any more.
+    /// Waits for the next heartbeat and returns the revision, or `None` once the caller is no
+    /// longer signed in.
     async fn next(&mut self) -> Option<String> {
         if let Some(told) = self.told
             && timeout_at(told + BEAT, self.news.next()).await.is_ok()

@@ -1,11 +1,10 @@
-//! HTTP in front of an [`Agent`](crate::api::Agent).
+//! The HTTP front end of an [`Agent`](crate::api::Agent).
 //!
-//! One router serves every listener: a unix socket whose callers the kernel names, and HTTPS, where
-//! callers sign in or show a token. It promises: a request is bounded before it is read; the rights are
-//! checked before the agent is asked; every failure, also that there is no place, is
-//! `{"code","message","hint"}`; and no user of the host and no network can keep the others out. The
-//! memory for bodies and answers is bounded, and a caller that does not send or does not read is not
-//! waited for without end.
+//! One router serves every listener: a Unix socket, where peer credentials identify the caller, and
+//! HTTPS, where callers sign in or present a token. Request sizes are limited before reading, and
+//! privileges are checked before a handler runs. Every error, including overload, is
+//! `{"code","message","hint"}`. No local user or network can starve the others. Memory for requests
+//! and responses is bounded, and clients that stop sending or reading time out.
 
 mod connections;
 mod file;

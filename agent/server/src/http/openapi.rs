@@ -1,4 +1,4 @@
-//! The answer to whoever asks what can be asked here.
+//! Serves the OpenAPI document.
 
 use std::sync::LazyLock;
 
@@ -12,11 +12,11 @@ use peerage_services::access::Asking;
 use super::json::{in_json, json, refused};
 use super::request::signed_in;
 
-/// The document, made when the first caller asks for it.
+/// The serialized document, built on first use.
 static DOCUMENT: LazyLock<Bytes> =
     LazyLock::new(|| json(&openapi::document(env!("CARGO_PKG_VERSION"))).into());
 
-/// The OpenAPI document, for every caller that is known.
+/// Returns the OpenAPI document to any authenticated caller.
 pub(super) async fn document(Extension(asking): Extension<Asking>) -> Response {
     match signed_in(&asking) {
         Ok(_) => in_json(StatusCode::OK, Body::from(DOCUMENT.clone())),

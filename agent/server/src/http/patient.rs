@@ -1,4 +1,4 @@
-//! A connection whose reader is not waited for without end.
+//! A stream wrapper with a write timeout.
 
 use std::future::Future;
 use std::io::{self, IoSlice};
@@ -9,13 +9,13 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// A stream that breaks with [`io::ErrorKind::TimedOut`] once data is there for the other end, and
-/// the other end has taken none of it for as long as `patience`.
+/// A stream whose writes fail with [`io::ErrorKind::TimedOut`] if the peer reads none of the
+/// pending data within the timeout.
 #[derive(Debug)]
 pub(super) struct Patient<S> {
     stream: S,
     patience: Duration,
-    /// Runs while the other end takes nothing.
+    /// The timer, which runs while writes are blocked.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 

@@ -1,8 +1,8 @@
-//! Who is at the other end of a connection, as far as its listener knows it.
+//! Identifies the other end of a connection, as far as the listener can.
 //!
-//! On the socket the kernel names the process, its user and its first group at the time it connected;
-//! its further groups are those that the process has, as the kernel would judge a file. Over HTTPS only
-//! the address is known, and each request has to show who asks.
+//! On the Unix socket, the kernel reports the process, its UID and its primary group as of the
+//! connect. Supplementary groups are read from the process, as for file permissions. Over HTTPS
+//! only the address is known, and each request must authenticate.
 
 use std::fs::read_to_string;
 use std::io;
@@ -16,43 +16,44 @@ use tokio::net::UnixStream;
 
 use super::places::Holder;
 
-/// Who made a connection, or sent a request.
+/// The client of a connection or request.
 #[derive(Debug, Clone)]
 pub(super) struct Peer {
-    /// From whose share of all bounds it takes.
+    /// The key under which its resource use is limited.
     pub(super) holder: Holder,
-    /// What the listener knows of the caller.
+    /// What the listener knows about the caller.
     pub(super) door: Door,
 }
 
-/// What a listener knows of a caller.
+/// What a listener knows about a caller.
 #[derive(Debug, Clone)]
 pub(super) enum Door {
-    /// Who it is.
+    /// The transport has authenticated the caller.
     Known(Arc<Caller>),
-    /// The address that it comes from: each request has to show who it is.
+    /// Only the address is known, so each request must authenticate.
     Web(IpAddr),
 }
 
 impl Peer {
-    /// A caller that is known.
+    /// Creates a peer that the transport has authenticated.
     pub(super) fn known(holder: Holder, caller: Caller) -> Self {
         Self { holder, door: Door::Known(Arc::new(caller)) }
     }
 
-    /// Whoever sent a request over HTTPS from this address, or behind this proxy.
+    /// Creates the peer of an HTTPS request from `address`, or from the client behind it if it is a
+    /// trusted proxy.
     pub(super) fn of_request(address: IpAddr, proxies: &[IpAddr], headers: &HeaderMap) -> Self {
         let address = behind_proxies(address, proxies, headers);
         Self { holder: address.into(), door: Door::Web(address) }
     }
 
-    /// The process that made this connection.
+    /// Identifies the process at the other end of a Unix socket.
     pub(super) fn of(stream: &UnixStream) -> io::Result<Self> {
         let credentials = stream.peer_cred()?;
         let uid = credentials.uid();
         let user = HostUser::of(uid).map(|user| user.name);
         let groups = match credentials.pid() {
-            // A file that cannot be read tells nothing, which grants nothing.
+            // An unreadable file yields no groups, and so grants nothing.
             Some(pid) => process_groups(
                 &read_to_string(format!("/proc/{pid}/status")).unwrap_or_default(),
                 uid,
@@ -64,8 +65,8 @@ impl Peer {
     }
 }
 
-/// The address of the client. What a header says counts only from a proxy that the configuration
-/// names: the last address that is not itself such a proxy is the client's.
+/// Returns the client's address. `X-Forwarded-For` is trusted only from configured proxies: the
+/// client is the last address in it that is not such a proxy.
 fn behind_proxies(address: IpAddr, proxies: &[IpAddr], headers: &HeaderMap) -> IpAddr {
     let mut client = address.to_canonical();
     let lines = headers.get_all("x-forwarded-for").into_iter().filter_map(|v| v.to_str().ok());
@@ -74,7 +75,7 @@ fn behind_proxies(address: IpAddr, proxies: &[IpAddr], headers: &HeaderMap) -> I
         if !proxies.contains(&client) {
             break;
         }
-        // Some proxies tell the port, too.
+        // Some proxies include the port.
         let bare = told.trim_matches(['[', ']']).parse::<IpAddr>().ok();
         let Some(next) = bare.or_else(|| Some(told.parse::<SocketAddr>().ok()?.ip())) else {
             break;
@@ -84,14 +85,13 @@ fn behind_proxies(address: IpAddr, proxies: &[IpAddr], headers: &HeaderMap) -> I
     client
 }
 
-/// The user that this agent runs as.
+/// Returns the effective UID of the agent.
 pub(super) fn agent_uid() -> u32 {
     rustix::process::geteuid().as_raw()
 }
 
-/// The groups of a process, from the text of proc_pid_status(5). The process that connected may be
-/// gone and another may have its number: so a process that does not run wholly as the user that the
-/// kernel named tells no groups.
+/// Parses a process's groups from proc_pid_status(5). Returns none unless all its UIDs equal `uid`,
+/// because the process may have exited and its PID been reused.
 fn process_groups(status: &str, uid: u32) -> Vec<u32> {
     let numbers = |key: &str| -> Vec<u32> {
         let line = status.lines().find_map(|line| line.strip_prefix(key));

@@ -1,12 +1,11 @@
-//! Places, such as connections or bytes of memory, of which each holder gets some, and none gets all.
-//! A holder is a user of the host, a network, or a member.
+//! A fair limiter for a resource such as connections or bytes of memory, so that no single client
+//! can exhaust it. A client is a local user, a network or a member.
 //!
-//! Root and the agent's own user have places of their own, so that whoever looks after a host
-//! always gets in. Of the rest no holder has more than a quarter of what the others leave. This
-//! threshold moves as that of buffers which many queues share (Choudhury, Hahne: "Dynamic Queue
-//! Length Thresholds in a Shared Memory ATM Switch", 1996): one user alone has a quarter, and
-//! however many users conspire, each has less than the one before, so that something is left for
-//! the next user.
+//! Root and the agent's own user have a reserve, so that an administrator always gets through. Of
+//! the shared pool, a client may use at most a quarter of what the others leave. This is the
+//! dynamic threshold used for shared buffers (Choudhury, Hahne: "Dynamic Queue Length Thresholds in
+//! a Shared Memory ATM Switch", 1996). One user alone gets a quarter, and each further user gets
+//! less than the one before, so some capacity remains however many collude.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -19,27 +18,27 @@ use peerage_types::id::NodeId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// The part of what the others leave that one user may have.
+/// A client may use `1 / SHARE` of what the others leave.
 const SHARE: usize = 4;
 
-/// The number of root.
+/// The UID of root.
 const ROOT: u32 = 0;
 
-/// Whose places they are: from the share of this one a connection and its requests take.
+/// The client that a connection and its requests are charged to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Holder {
     /// A user of this host.
     User(u32),
-    /// Everyone behind one network address.
+    /// All clients with one network address.
     Network(Source),
     /// A member that forwards calls.
     Member(NodeId),
-    /// The proxies that the configuration names.
+    /// The trusted proxies from the configuration.
     Proxy,
 }
 
 impl From<IpAddr> for Holder {
-    /// Everyone behind this address, or behind the IPv6 /48 that it is in.
+    /// Keys by IPv4 address, or by /48 prefix for IPv6.
     fn from(address: IpAddr) -> Self {
         Self::Network(Source::from(address).network())
     }
@@ -56,65 +55,65 @@ impl fmt::Display for Holder {
     }
 }
 
-/// How many places there are.
+/// The capacity of a limiter.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Size {
-    /// The places of root alone, and as many for the agent's own user and for proxies.
+    /// Units reserved for each of root, the agent's own user and the proxies.
     pub(super) own: usize,
-    /// The places for all holders, those with places of their own included.
+    /// Units shared by all clients, including those with a reserve.
     pub(super) rest: usize,
 }
 
-/// Why there is no place.
+/// The client has reached its limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Taken {
-    /// How many places the holder has.
+    /// Units that the client currently holds.
     pub(super) held: usize,
 }
 
-/// Which holder has how many places. Cheap to clone; clones share it.
+/// Tracks how many units each client holds. Cheap to clone; clones share the state.
 #[derive(Debug, Clone)]
 pub(super) struct Places(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     size: Size,
-    /// The user that the agent runs as.
+    /// The UID of the agent.
     agent: u32,
     held: Mutex<Held>,
-    /// Tells waiting tasks that places were given back.
+    /// Wakes waiting tasks when units are released.
     freed: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
 struct Held {
     by_holder: HashMap<Holder, usize>,
-    /// How many places of the rest are taken. Invariant: the sum, over the holders, of the
-    /// places that they have beyond their own.
+    /// Units in use from the shared pool. Invariant: the sum of each client's units beyond its
+    /// reserve.
     of_rest: usize,
 }
 
 impl Places {
-    /// Places of this number, with places of its own for the user that the agent runs as.
+    /// Creates a limiter. The UID `agent` gets a reserve.
     pub(super) fn new(size: Size, agent: u32) -> Self {
         let freed = watch::Sender::new(());
         Self(Arc::new(Shared { size, agent, held: Mutex::default(), freed }))
     }
 
-    /// Takes `count` places for a holder; they are given back when they are dropped.
+    /// Acquires `count` units for a client. They are released when the permit is dropped.
     ///
     /// # Errors
-    /// [`Taken`]; the holder has as many as it may have now.
+    /// [`Taken`] if that would exceed the client's current limit.
     pub(super) fn take(&self, holder: Holder, count: usize) -> Result<Place, Taken> {
         let mut place = Place { places: self.clone(), holder, count: 0 };
         place.grow(count)?;
         Ok(place)
     }
 
-    /// As [`take`](Self::take), but waits until there are so many places.
+    /// Like [`take`](Self::take), but waits for units to be released.
     ///
     /// # Errors
-    /// [`Taken`], after `patience`.
+    /// [`Taken`] after the timeout.
     pub(super) async fn take_within(
         &self,
         patience: Duration,
@@ -146,7 +145,7 @@ impl Places {
         self.0.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sets how many places a holder has, and counts those beyond its own in `of_rest`.
+    /// Sets a client's number of units, and charges those beyond its reserve to the shared pool.
     fn set(&self, held: &mut Held, holder: Holder, count: usize) {
         let own = self.own(holder);
         let before = match count {
@@ -158,7 +157,7 @@ impl Places {
     }
 }
 
-/// Places that a holder has.
+/// Units that a client holds. Dropping the permit releases them.
 #[derive(Debug)]
 pub(super) struct Place {
     places: Places,
@@ -167,10 +166,10 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// Takes more places.
+    /// Acquires more units.
     ///
     /// # Errors
-    /// [`Taken`]; the holder has as many as before.
+    /// [`Taken`]; the permit is unchanged.
     pub(super) fn grow(&mut self, more: usize) -> Result<(), Taken> {
         let places = &self.places;
         let mut held = places.held();
@@ -188,8 +187,7 @@ impl Place {
         Ok(())
     }
 
-    /// Sets the number of places to what was needed in the end, even beyond the bounds: the number
-    /// that was taken was an estimate.
+    /// Replaces the estimated number of units with the actual one, even if that exceeds the limit.
     pub(super) fn becomes(&mut self, count: usize) {
         let mut held = self.places.held();
         let has = held.by_holder.get(&self.holder).copied().unwrap_or(0);
@@ -225,7 +223,7 @@ mod tests {
     const AGENT: u32 = 990;
     const SIZE: Size = Size { own: 8, rest: 64 };
 
-    /// Takes places until there are no more.
+    /// Acquires single units until the limit is reached.
     fn all(places: &Places, uid: u32) -> Vec<Place> {
         std::iter::from_fn(|| places.take(User(uid), 1).ok()).collect()
     }
@@ -281,7 +279,7 @@ mod tests {
     }
 
     proptest! {
-        /// The law holds for all sequences of taking and giving back.
+        /// The invariants hold for any sequence of acquires and releases.
         #[test]
         fn nobody_gets_beyond_the_bounds_and_all_is_given_back(
             steps in prop::collection::vec((0..6_u32, 1..20_usize, any::<bool>()), 1..200),

@@ -1,4 +1,4 @@
-//! An HTTP request read as an operation, by the rule of [`peerage_api`].
+//! Parses an HTTP request into an operation, following the conventions of [`peerage_api`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,27 +25,29 @@ use super::places::{Holder, Place};
 use super::room::Room;
 use crate::api::{self, Sight};
 
-/// How much of a longer body is read and thrown away, so that its sender gets to read the refusal.
+/// How many bytes of an oversized body are read and discarded, so that the client gets to read the
+/// error.
 pub(super) const REFUSED_BYTES_MAX: usize = 8 * BODY_BYTES_MAX;
 
-/// How long a body may take to arrive.
+/// Timeout for receiving a request body.
 const BODY_MAX: Duration = Duration::from_secs(30);
 
-/// How large the form of a stranger may be, in bytes. Who is signed in may send whole documents.
+/// Maximum size of a form from an unauthenticated client, in bytes. Signed-in users may send whole
+/// documents.
 const FORM_BYTES_MAX: usize = 16 * 1024;
 
-/// A request that was read, and is not decoded yet.
+/// A request that has been read but not yet decoded.
 pub(super) struct Received {
     pub(super) by: By,
     pub(super) fields: Value,
-    /// The room that the request's body takes.
+    /// The memory permit for the request body.
     pub(super) body: Option<Place>,
 }
 
-/// The caller, and the rights by which its request is judged.
+/// The caller of a request, with the means to authorize it.
 #[derive(Clone)]
 pub(super) struct By {
-    /// From whose share of all bounds the request takes.
+    /// The key under which the request's resource use is limited.
     pub(super) holder: Holder,
     pub(super) caller: Arc<Caller>,
     pub(super) asking: Asking,
@@ -53,18 +55,18 @@ pub(super) struct By {
 }
 
 impl By {
-    /// What the caller gets to see, as the rights stand now.
+    /// Returns the visibility filter for the caller's current privileges.
     pub(super) fn sight(&self) -> Sight {
         Sight::new(self.sign_in.rights().policy(), self.caller.clone())
     }
 
-    /// Whether the caller is still signed in.
+    /// Returns whether the caller is still signed in.
     pub(super) fn still_holds(&self) -> bool {
         self.asking.still_holds(&self.sign_in)
     }
 }
 
-/// Decodes the fields of a request, and checks that the caller may ask for this operation.
+/// Decodes a request's fields and authorizes the operation.
 pub(super) fn decode<O: Operation>(fields: Value, by: &By) -> Result<O, ApiError> {
     let operation: O =
         serde_json::from_value(fields).map_err(|error| malformed(&error, Outline::of::<O>()))?;
@@ -77,8 +79,8 @@ fn malformed(error: &serde_json::Error, outline: Outline) -> ApiError {
         .hint(usage(outline))
 }
 
-/// Reads the fields of a request, wherever they travel. If the caller has the operation's verb on no
-/// resource, nothing of the request is read.
+/// Reads a request's fields from the URL, the headers and the body. Reads nothing if the caller
+/// lacks the operation's privilege on every resource.
 pub(super) async fn receive(
     request: Request,
     outline: Outline,
@@ -109,15 +111,15 @@ pub(super) async fn receive(
     Ok(Received { by, fields: Value::Object(fields), body: place })
 }
 
-/// The caller.
+/// Returns the authenticated caller.
 ///
 /// # Errors
-/// [`ErrorCode::Unauthenticated`]; the caller has not shown who it is.
+/// [`ErrorCode::Unauthenticated`] if there is none.
 pub fn signed_in(asking: &Asking) -> Result<Arc<Caller>, ApiError> {
     asking.who.clone().map_err(|stranger| unknown(&stranger))
 }
 
-/// The answer to a caller that has not shown who it is.
+/// Returns the error for an unauthenticated caller.
 fn unknown(stranger: &Stranger) -> ApiError {
     let message = match stranger {
         Stranger::Silent => "you are not signed in".to_owned(),
@@ -128,7 +130,7 @@ fn unknown(stranger: &Stranger) -> ApiError {
     ApiError::new(ErrorCode::Unauthenticated, message).hint(hint)
 }
 
-/// What the path, the query and the headers say, percent-decoded.
+/// Extracts the percent-decoded fields from the path, the query and the headers.
 async fn url_fields(parts: &mut Parts) -> Result<Vec<(String, String)>, ApiError> {
     let mut fields = Vec::new();
     if let Ok(path) = RawPathParams::from_request_parts(parts, &()).await {
@@ -150,7 +152,7 @@ async fn url_fields(parts: &mut Parts) -> Result<Vec<(String, String)>, ApiError
             let text = value.to_str().map_err(|_| {
                 ApiError::new(ErrorCode::BadRequest, format!("the header {header} is not ASCII"))
             })?;
-            // A tag is quoted, and may be marked as weak by a proxy on the way.
+            // An ETag is quoted, and a proxy may have marked it as weak.
             let text = text.strip_prefix("W/").unwrap_or(text).trim_matches('"');
             fields.push((field.to_owned(), text.to_owned()));
         }
@@ -170,8 +172,8 @@ fn query_text(text: &str) -> Result<String, ApiError> {
     text::url_decoded(text).ok_or_else(malformed)
 }
 
-/// Reads the form that is sent to a page before the page is asked, and counts the page until it is written
-/// out; both within the same bounds as the bodies of operations.
+/// Middleware that charges web UI forms and pages to the same memory budget as API bodies. A form
+/// is read before its handler runs, and a page is counted until it has been sent.
 pub(super) async fn page_within_bounds(
     State(room): State<Room>,
     request: Request,
@@ -188,7 +190,7 @@ pub(super) async fn page_within_bounds(
         let is_known = parts.extensions.get::<Asking>().is_some_and(|asking| asking.who.is_ok());
         let most = if is_known { BODY_BYTES_MAX } else { FORM_BYTES_MAX };
         match arrived(body, most, &room, holder).await {
-            // The room of the form is kept until the page has answered.
+            // Hold the form's permit until the handler returns.
             Ok((bytes, _place)) => next.run(Request::from_parts(parts, Body::from(bytes))).await,
             Err(error) => return refused(&error),
         }
@@ -210,7 +212,7 @@ pub(super) async fn page_within_bounds(
     }
 }
 
-/// The whole body, if it is not too long and there in time, with the room that it takes.
+/// Reads a whole body within the size limit and the timeout, and returns it with its memory permit.
 async fn arrived(
     body: Body,
     most: usize,
@@ -233,8 +235,8 @@ async fn read(
 ) -> Result<(Vec<u8>, Option<Place>), ApiError> {
     let mut bytes = Vec::new();
     let mut length = 0;
-    // If there is no room for a body, the rest of it is thrown away, so that its sender gets to
-    // read why.
+    // If the budget is exhausted, discard the rest of the body, so that the client gets to read the
+    // error.
     let mut place: Option<Place> = None;
     let mut refused = None;
     while let Some(frame) = body.frame().await {
@@ -276,8 +278,8 @@ fn grow(
     }
 }
 
-/// The members of the body's JSON object; none where the body is empty. A body with values that
-/// reading would alter is refused.
+/// Parses the body as a JSON object, which is empty for an empty body. Rejects values that parsing
+/// would alter.
 fn object(body: &[u8], outline: Outline) -> Result<Map<String, Value>, ApiError> {
     let wrong =
         |message: String| ApiError::new(ErrorCode::BadRequest, message).hint(usage(outline));

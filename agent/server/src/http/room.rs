@@ -1,9 +1,8 @@
-//! The room that bodies and answers take in memory, bounded together, whether or not anybody reads
-//! them.
+//! A shared memory budget for request and response bodies, which holds even if clients do not read.
 //!
-//! A small answer is sent as it is. For an answer that can be large, room is taken before it is
-//! made, and is given back once it was written out. A list is written piece by piece, so that it is
-//! never in memory as a whole.
+//! Small responses are not counted. For a potentially large response, memory is reserved before it
+//! is built and released once it has been sent. Lists are serialized in chunks, so they are never
+//! in memory as a whole.
 
 use std::io;
 use std::iter::Peekable;
@@ -22,22 +21,22 @@ use super::peer::agent_uid;
 use super::places::{Holder, Place, Places, Size, Taken};
 use crate::api::{Due, List};
 
-/// How many bytes of bodies and answers may be in memory at once: 96 MiB.
+/// Total budget for request and response bodies: 96 MiB.
 const BYTES: Size = Size { own: 16 << 20, rest: 64 << 20 };
 
-/// How many bytes an answer may take without being counted: no more than its connection does.
+/// Responses up to this size are not counted, since their connection already uses as much.
 const UNCOUNTED_BYTES: usize = 16 * 1024;
 
-/// About how many bytes of a list are made at once; an item that is larger is made alone.
+/// Approximate size of a list chunk, in bytes. A larger item gets a chunk of its own.
 const PIECE_BYTES: usize = 16 * 1024;
 
-/// How long an answer waits for room.
+/// How long a response waits for memory.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// How many looks may be in memory at once that were not yet counted.
+/// Maximum number of snapshots in memory that have not been counted yet.
 const LOOKS_MAX: usize = 4;
 
-/// The room. Cheap to clone; clones share it.
+/// The memory budget. Cheap to clone; clones share the state.
 #[derive(Debug, Clone)]
 pub(super) struct Room {
     bytes: Places,
@@ -50,7 +49,7 @@ impl Room {
         Self { bytes: Places::new(BYTES, agent_uid()), looks }
     }
 
-    /// Takes room for so many bytes, at once or not at all.
+    /// Reserves `bytes` without waiting.
     ///
     /// # Errors
     /// [`ErrorCode::Busy`].
@@ -58,32 +57,32 @@ impl Room {
         self.bytes.take(holder, bytes).map_err(no_room)
     }
 
-    /// Takes more room beside what is held.
+    /// Adds `more` bytes to a reservation.
     ///
     /// # Errors
-    /// [`ErrorCode::Busy`]; what is held stays.
+    /// [`ErrorCode::Busy`]; the reservation is unchanged.
     pub(super) fn grow(&self, place: &mut Place, more: usize) -> Result<(), ApiError> {
         place.grow(more).map_err(no_room)
     }
 
-    /// Takes room for so many bytes, as soon as there is some.
+    /// Reserves `bytes`, waiting until they are available.
     ///
     /// # Errors
-    /// [`ErrorCode::Busy`], after five seconds.
+    /// [`ErrorCode::Busy`] after five seconds.
     pub(super) async fn wait_for(&self, holder: Holder, bytes: usize) -> Result<Place, ApiError> {
         self.bytes.take_within(WAIT_MAX, holder, bytes).await.map_err(no_room)
     }
 
-    /// Waits for the permit to take a look. The caller counts what it saw before it gives the
-    /// permit back.
+    /// Waits for a permit to take a snapshot. The caller must charge the snapshot to the budget
+    /// before releasing the permit.
     pub(super) async fn look(&self) -> OwnedSemaphorePermit {
         self.looks.clone().acquire_owned().await.expect("nobody closes it")
     }
 
-    /// The body of an answer that is made already.
+    /// Wraps an already serialized response in a body, and counts it if it is large.
     ///
     /// # Errors
-    /// [`ErrorCode::Busy`], where it is large.
+    /// [`ErrorCode::Busy`] if it does not fit in the budget.
     pub(super) fn whole(&self, holder: Holder, bytes: Vec<u8>) -> Result<Body, ApiError> {
         if bytes.len() <= UNCOUNTED_BYTES {
             return Ok(Body::from(bytes));
@@ -92,7 +91,7 @@ impl Room {
         Ok(Body::from(counted(bytes, place)))
     }
 
-    /// Makes one value, and the body that tells it; returns both.
+    /// Builds a lazy value and returns its JSON body together with the value.
     ///
     /// # Errors
     /// [`ErrorCode::Busy`].
@@ -109,11 +108,11 @@ impl Room {
         Ok((Body::from(counted(bytes, place)), thing))
     }
 
-    /// The body that tells those items of a list that `shows` admits, piece by piece. It breaks off
-    /// where there is no room for the next piece for five seconds.
+    /// Returns a body that streams, in chunks, the items for which `shows` is true. The stream is
+    /// aborted if there is no memory for the next chunk within five seconds.
     ///
     /// # Errors
-    /// [`ErrorCode::Busy`], where there is no room for the first piece.
+    /// [`ErrorCode::Busy`] if there is no memory for the first chunk.
     pub(super) async fn list<T: Serialize + Send + 'static>(
         &self,
         holder: Holder,
@@ -151,31 +150,31 @@ fn no_room(taken: Taken) -> ApiError {
     ApiError::new(ErrorCode::Busy, message).hint(hint)
 }
 
-/// How far a list was written.
+/// How much of a list has been serialized.
 #[derive(Debug, PartialEq, Eq)]
 enum State {
-    /// Nothing was written.
+    /// Nothing yet.
     Before,
-    /// Some items were written, and the end was not.
+    /// Some items, but not the closing bracket.
     Within,
-    /// All of it was written.
+    /// All of it.
     Behind,
 }
 
-/// A list that is being written.
+/// Serializes a list in chunks.
 struct Writing<T, F> {
     room: Room,
     holder: Holder,
     items: Peekable<Box<dyn Iterator<Item = Due<T>> + Send>>,
-    /// Whether an item is written.
+    /// Selects the items to include.
     shows: F,
     state: State,
-    /// The room of the items that were seen and not written yet.
+    /// The reservation for the snapshot of the items not yet sent.
     _held: Place,
 }
 
 impl<T: Serialize + Send, F: Fn(&T) -> bool> Writing<T, F> {
-    /// The next piece; `None` after the last.
+    /// Returns the next chunk, or `None` after the last.
     async fn piece(&mut self) -> Result<Option<Bytes>, ApiError> {
         if self.state == State::Behind {
             return Ok(None);
@@ -197,7 +196,7 @@ impl<T: Serialize + Send, F: Fn(&T) -> bool> Writing<T, F> {
             let Some(due) = self.items.next() else { break };
             let item = due.make();
             if !(self.shows)(&item) {
-                // An item that is not shown gives its room back.
+                // Release the memory of a filtered item.
                 match &mut place {
                     Some(place) if !bytes.is_empty() => place.becomes(bytes.capacity()),
                     _ => place = None,
@@ -205,12 +204,12 @@ impl<T: Serialize + Send, F: Fn(&T) -> bool> Writing<T, F> {
                 passed_over += more;
                 if passed_over > PIECE_BYTES {
                     passed_over = 0;
-                    // Other tasks get their turn, however many items are not shown.
+                    // Yield, so that a long run of filtered items does not starve other tasks.
                     yield_now().await;
                 }
                 continue;
             }
-            // The JSON of an item takes a little more than the item itself.
+            // The JSON of an item is slightly larger than its estimate.
             bytes.reserve(more + more / 16 + 64);
             bytes.push(if self.state == State::Before { b'[' } else { b',' });
             self.state = State::Within;
@@ -227,7 +226,7 @@ impl<T: Serialize + Send, F: Fn(&T) -> bool> Writing<T, F> {
     }
 }
 
-/// Bytes that give their room back once they are written out.
+/// Wraps bytes so that their reservation is released once they have been sent.
 fn counted(bytes: Vec<u8>, mut place: Place) -> Bytes {
     struct Counted {
         bytes: Vec<u8>,
@@ -238,7 +237,7 @@ fn counted(bytes: Vec<u8>, mut place: Place) -> Bytes {
             &self.bytes
         }
     }
-    // The room that was taken was an estimate.
+    // The reservation was an estimate.
     place.becomes(bytes.capacity());
     Bytes::from_owner(Counted { bytes, _place: place })
 }
@@ -282,7 +281,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_not_shown_is_left_out_and_takes_no_room() {
         let room = Room::new();
-        // Together the large items take far more than there is room for.
+        // Together, the large items far exceed the budget.
         let large = (0..200).map(|_| Due::new(1 << 20, move || "x".repeat(1 << 20)));
         let [first, last] = ["first", "last"].map(|text| Due::made(text.to_owned()));
         let list = List::new(0, std::iter::once(first).chain(large).chain([last]));
@@ -299,8 +298,7 @@ mod tests {
     async fn pieces_that_nobody_reads_are_bounded_and_those_after_them_wait_and_break_off() {
         let room = Room::new();
         let mut unread = Vec::new();
-        // A quarter of the rest holds fifteen such answers, with what each may take beside its
-        // text.
+        // A quarter of the shared pool fits fifteen such responses, including their overhead.
         for _ in 0..14 {
             unread.push(body_of(&room, texts(9, 1 << 20)).await);
         }
@@ -313,7 +311,7 @@ mod tests {
         assert!(room.take(Holder::User(0), 16 << 20).is_ok(), "root has its own");
         assert!(room.take(Holder::User(1001), 8 << 20).is_ok(), "and another user what is left");
 
-        // An answer that is read goes on.
+        // A response that is being read still completes.
         let mut reader = unread.pop().unwrap();
         drop(unread);
         let read = async {

@@ -1,4 +1,4 @@
-//! The routes: one for each operation of the table, all with the same way of answering.
+//! The router, with one route generated for each entry of the operations table.
 
 use std::sync::Arc;
 
@@ -26,20 +26,20 @@ use super::tell::{Means, Tell};
 use super::{live, openapi};
 use crate::api::{Agent, Serve};
 
-/// How much of a path an answer repeats, in characters.
+/// Maximum number of path characters echoed in an error.
 const PATH_CHARS_TOLD: usize = 200;
 
-/// The routes to this agent, and to its pages, for callers that have the rights. Streams end at
-/// `shutdown`.
+/// Builds the router for the API and the web UI, with authentication and authorization. Streams end
+/// at `shutdown`.
 ///
-/// A request must carry what its listener knows of the caller, which [`serve`](super::serve) and
-/// [`serve_web`](super::serve_web) see to.
+/// Each request must carry the listener's information about the caller, which
+/// [`serve`](super::serve) and [`serve_web`](super::serve_web) add.
 pub fn router(agent: Agent, pages: Router, shutdown: CancellationToken) -> Router {
     let room = Room::new();
     let pages = pages.layer(from_fn_with_state(room.clone(), page_within_bounds));
     let pages = pages.route(OPENAPI, get(openapi::document)).layer(
-        // Hundreds of open pages ask at once after a change. The best compression would make them a
-        // tenth smaller, and take three times as long.
+        // Hundreds of open pages reload at once after a change. The best compression would make
+        // them a tenth smaller but take three times as long.
         CompressionLayer::new().quality(CompressionLevel::Fastest),
     );
     let streams = Streams::new(room.clone(), shutdown);
@@ -53,20 +53,20 @@ pub fn router(agent: Agent, pages: Router, shutdown: CancellationToken) -> Route
     }
     operations!(routes);
     let router = router.fallback(no_such_path).method_not_allowed_fallback(no_such_method);
-    // Behind a fallback all routes share the layers that follow. Otherwise each route and method
-    // would have a copy of them.
+    // As a fallback service, all routes share the layers that follow. Otherwise each route and
+    // method would get its own copy.
     let router = through_nodes(agent, &router).fallback_service(router);
     router.layer(from_fn_with_state(sign_in, identify))
 }
 
-/// Where requests are answered.
+/// The state shared by the API routes.
 struct Front {
     agent: Agent,
     means: Means,
 }
 
 impl Front {
-    /// The routes with one more, to this operation.
+    /// Adds the route of the operation `O`.
     fn route<O: Operation<Answer: Tell>>(self: &Arc<Self>, router: Router) -> Router
     where
         Agent: Serve<O>,
@@ -92,10 +92,10 @@ impl Front {
     }
 }
 
-/// Answers the requests of one operation.
+/// The type-erased handler of one operation.
 type Answering = for<'a> fn(&'a Front, &'a By, Value) -> BoxFuture<'a, Result<Response, ApiError>>;
 
-/// The routes with one more.
+/// Adds a route for a type-erased handler.
 fn with(router: Router, front: Arc<Front>, outline: Outline, answering: Answering) -> Router {
     let filter = match outline.method {
         Method::Get => MethodFilter::GET,
@@ -105,7 +105,7 @@ fn with(router: Router, front: Arc<Front>, outline: Outline, answering: Answerin
     };
     let handler = move |request: Request| async move {
         let answered = async {
-            // The memory of the body stays reserved until the operation is answered.
+            // The body's memory stays reserved until the handler returns.
             let Received { by, fields, body: _body } =
                 receive(request, outline, &front.means.room, front.agent.sign_in()).await?;
             answering(&front, &by, fields).await

@@ -1,4 +1,4 @@
-//! The socket file: made, guarded against a second agent, and taken away again.
+//! The Unix socket file: creation, detection of a second agent, and cleanup.
 
 use std::fs;
 use std::io;
@@ -10,39 +10,39 @@ use rustix::io::Errno;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 
-/// Everyone may connect; what they may do is decided per request.
+/// Everyone may connect. Each request is authorized separately.
 const SOCKET_MODE: u32 = 0o666;
 
-/// The mode of the socket's folder, where the agent has to make it.
+/// Mode of the socket's directory, if the agent has to create it.
 const FOLDER_MODE: u32 = 0o755;
 
 /// Why the socket cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// Another agent answers on it.
+    /// Another agent is listening on it.
     #[error("an agent{} already answers on {}", of_process(.pid), .path.display())]
     InUse {
-        /// The socket.
+        /// The socket's path.
         path: PathBuf,
-        /// The process that listens, where the kernel tells.
+        /// The listening process, if the kernel reports it.
         pid: Option<i32>,
     },
-    /// What is there is not a socket, so it is left alone.
+    /// The path exists and is not a socket, so it is left untouched.
     #[error("{} is there already and is not a socket", .0.display())]
     NotASocket(PathBuf),
-    /// The kernel takes no path of this length.
+    /// The path exceeds the kernel's limit for socket paths.
     #[error(
         "the socket's path is {} bytes long, and Linux takes {SOCKET_PATH_BYTES_MAX} at most: {}; \
          give a shorter one with --socket",
         .0.as_os_str().len(), .0.display()
     )]
     TooLong(PathBuf),
-    /// The file system said no.
+    /// A file system operation failed.
     #[error("the socket {} cannot be made", .path.display())]
     Io {
-        /// The socket.
+        /// The socket's path.
         path: PathBuf,
-        /// What the file system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -51,24 +51,22 @@ fn of_process(pid: &Option<i32>) -> String {
     pid.map(|pid| format!(" (process {pid})")).unwrap_or_default()
 }
 
-/// A listening unix socket. Dropping it takes its file away, unless another file has taken its
-/// place since.
+/// A listening Unix socket. Dropping it removes its file, unless the file has been replaced since.
 #[derive(Debug)]
 pub struct Socket {
     listener: UnixListener,
     path: PathBuf,
-    /// Device and inode of the file as it was made.
+    /// Device and inode of the file at creation.
     file: (u64, u64),
-    /// Whether the last connection found no file descriptor.
+    /// Whether the last `accept` failed for lack of file descriptors.
     refused: watch::Sender<bool>,
 }
 
 impl Socket {
-    /// Listens on `path`. Its folder is made where it is missing; a file that a dead agent left
-    /// behind is replaced.
+    /// Listens on `path`. Creates a missing directory and replaces a stale socket file.
     ///
     /// # Errors
-    /// [`BindError`]; what was there before is still there.
+    /// [`BindError`]. An existing file is left untouched.
     pub async fn bind(path: &Path) -> Result<Self, BindError> {
         if path.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
             return Err(BindError::TooLong(path.to_owned()));
@@ -88,17 +86,17 @@ impl Socket {
         Ok(Self { listener, path: path.to_owned(), file, refused: watch::Sender::new(false) })
     }
 
-    /// The path of the socket.
+    /// Returns the path of the socket.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether the last connection that came found no file descriptor left.
+    /// Subscribes to whether the last `accept` failed for lack of file descriptors.
     pub fn refused(&self) -> watch::Receiver<bool> {
         self.refused.subscribe()
     }
 
-    /// The next connection.
+    /// Accepts the next connection.
     pub(super) async fn accept(&self) -> io::Result<UnixStream> {
         let accepted = self.listener.accept().await.map(|(stream, _)| stream);
         let errno = accepted.as_ref().err().and_then(Errno::from_io_error);
@@ -112,13 +110,13 @@ impl Socket {
 impl Drop for Socket {
     fn drop(&mut self) {
         if identity(&self.path).is_ok_and(|file| file == self.file) {
-            // If the file stays, the next agent finds that nobody answers on it, and replaces it.
+            // If this fails, the next agent detects the stale socket and replaces it.
             let _ = fs::remove_file(&self.path);
         }
     }
 }
 
-/// Removes the socket that a dead agent left at `path`, and nothing else.
+/// Removes a stale socket at `path`. Fails if the socket is in use or the file is not a socket.
 async fn clear_the_way(path: &Path) -> Result<(), BindError> {
     let io_error = |source| BindError::Io { path: path.to_owned(), source };
     match fs::symlink_metadata(path) {
@@ -134,7 +132,7 @@ async fn clear_the_way(path: &Path) -> Result<(), BindError> {
             let pid = stream.peer_cred().ok().and_then(|credentials| credentials.pid());
             Err(BindError::InUse { path: path.to_owned(), pid })
         }
-        // Another agent listens, and its queue is full.
+        // Another agent is listening, and its backlog is full.
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             Err(BindError::InUse { path: path.to_owned(), pid: None })
         }
@@ -193,7 +191,7 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), "dear diary");
     }
 
-    /// The path is refused before anything is made, such as its folder.
+    /// The path is rejected before anything is created, including its directory.
     #[tokio::test]
     async fn a_path_that_is_too_long_is_refused_with_its_length() {
         let home = tempfile::tempdir().unwrap();

@@ -19,13 +19,13 @@ use super::request::By;
 use super::room::Room;
 use crate::api::{Due, Items, Step};
 
-/// How many streams are open at once of the users of this host: 128.
+/// Limit on open streams of local users, 128 in total.
 const STREAMS: Size = Size { own: 16, rest: 96 };
 
-/// How many are open at once over HTTPS and through other nodes: one for each page that is open.
+/// Limit on open streams over HTTPS and through other nodes. Each open web UI page uses one.
 const STREAMS_OF_PAGES: Size = Size { own: 256, rest: 1024 };
 
-/// The places for streams, and the signal that ends all of them.
+/// The limiters for streams, and the shutdown signal that ends them all.
 #[derive(Debug, Clone)]
 pub(super) struct Streams {
     of_host: Places,
@@ -35,17 +35,18 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    /// Places for streams that end at `shutdown`, and whose items take from this room.
+    /// Creates the limiters. Streams end at `shutdown`, and their items are charged to the memory
+    /// budget.
     pub(super) fn new(room: Room, shutdown: CancellationToken) -> Self {
         let places = |size| Places::new(size, agent_uid());
         let (of_host, of_pages) = (places(STREAMS), places(STREAMS_OF_PAGES));
         Self { of_host, of_pages, room, shutdown }
     }
 
-    /// Takes a place for this holder, which is kept while the stream is open.
+    /// Acquires a permit, to be held while a stream is open.
     ///
     /// # Errors
-    /// [`ErrorCode::Busy`]; the user has as many streams as it may have now.
+    /// [`ErrorCode::Busy`] if the client has reached its limit.
     pub(super) fn place(&self, holder: Holder) -> Result<Place, ApiError> {
         let places = match holder {
             Holder::User(_) => &self.of_host,
@@ -62,13 +63,13 @@ impl Streams {
         })
     }
 
-    /// Returns when all streams end.
+    /// Returns a future that resolves at shutdown.
     pub(super) fn ended(&self) -> WaitForCancellationFutureOwned {
         self.shutdown.clone().cancelled_owned()
     }
 
-    /// The response that tells the items. It ends when the reader has asked it to, when the service,
-    /// the reader or the agent ends it, or when there is no room for the next item.
+    /// Returns the SSE response for these items. It ends at the requested limit, when the handler,
+    /// the client or the agent closes it, or when there is no memory for the next item.
     pub(super) fn response<T: Item>(&self, by: By, place: Place, items: Items<T>) -> Response {
         let Items { steps, end } = items;
         let ends = end.after.map(|after| Instant::now() + after);
@@ -86,18 +87,18 @@ impl Streams {
     }
 }
 
-/// A stream that is being told.
+/// The state of one open SSE stream.
 struct Telling<T> {
     steps: mpsc::Receiver<Step<Due<T>>>,
-    /// When the reader wants it to end.
+    /// The deadline that the client requested.
     ends: Option<Instant>,
-    /// How many items the reader still wants; `None` is no bound.
+    /// Number of items still to send. `None` is unlimited.
     left: Option<u32>,
     by: By,
     /// [`forwarded_session`] when the stream began.
     session: Option<String>,
     room: Room,
-    /// The room of the item that is being written out.
+    /// The memory reservation of the item being sent.
     current: Option<Place>,
     _place: Place,
 }
@@ -120,13 +121,13 @@ impl<T: Item> Telling<T> {
     }
 
     async fn next(&mut self) -> Option<Event> {
-        // The connection asks for the next item once it has written the one before.
+        // The connection polls for the next item only after it has written the previous one.
         self.current = None;
         if self.left == Some(0) {
             return None;
         }
         let step = loop {
-            // The ticket of whoever follows may end while nothing happens.
+            // Wake up periodically, because the session may end while the stream is idle.
             let look_again = Instant::now() + HEARTBEAT;
             let until = self.ends.map_or(look_again, |ends| ends.min(look_again));
             match timeout_at(until, self.steps.recv()).await {
@@ -140,16 +141,16 @@ impl<T: Item> Telling<T> {
             return None;
         }
         let Step { id, told } = step;
-        // A line break in an id would end the line early; ours have none, but a panic is no answer.
+        // A line break in an ID would cause a panic. Our IDs have none, but strip them to be safe.
         let event = Event::default().id(id.replace(|c: char| c.is_control(), ""));
         let told = match told {
-            // A reader ignores an event without data, but keeps its id.
+            // Clients ignore an event without data, but keep its ID.
             None => return Some(event),
             Some(Told::Gap(gap)) => Told::<T>::Gap(gap),
             Some(Told::Item(due)) => {
                 self.current = Some(self.room.wait_for(self.by.holder, due.bytes()).await.ok()?);
                 let item = due.make();
-                // Rights may be taken away while the stream is open.
+                // Privileges may be revoked while the stream is open.
                 if !self.by.sight().shows(&item) {
                     return Some(event);
                 }

@@ -1,4 +1,4 @@
-//! How an answer of each shape is told over HTTP.
+//! Converts each shape of API reply to an HTTP response.
 
 use std::future::Future;
 
@@ -17,19 +17,19 @@ use super::room::Room;
 use super::stream::Streams;
 use crate::api::{Due, FileSent, Form, Items, List};
 
-/// What it takes to tell answers: the room that all answers share, and the places for streams.
+/// The limits that all responses share: the memory budget and the stream limiter.
 #[derive(Debug, Clone)]
 pub(super) struct Means {
     pub(super) room: Room,
     pub(super) streams: Streams,
 }
 
-/// An answer that can be told over HTTP.
+/// A reply shape that can be sent as an HTTP response.
 pub(super) trait Tell: Form {
-    /// What must be obtained before the operation is served.
+    /// The permit that must be acquired before the handler runs.
     type Ready: Send;
 
-    /// Obtains it from the share of this user of the host.
+    /// Acquires the permit, charged to `holder`.
     ///
     /// # Errors
     /// [`ErrorCode::Busy`](peerage_api::ErrorCode::Busy).
@@ -38,10 +38,10 @@ pub(super) trait Tell: Form {
         holder: Holder,
     ) -> impl Future<Output = Result<Self::Ready, ApiError>> + Send;
 
-    /// The response.
+    /// Builds the response.
     ///
     /// # Errors
-    /// [`ErrorCode::Busy`](peerage_api::ErrorCode::Busy), where there is no room for it.
+    /// [`ErrorCode::Busy`](peerage_api::ErrorCode::Busy) if the memory budget is exhausted.
     fn tell<O: Operation<Answer = Self>>(
         means: &Means,
         by: &By,
@@ -64,9 +64,9 @@ impl<T: Part> Tell for Whole<T> {
         output: T,
     ) -> Result<Response, ApiError> {
         let mut bytes = json(&output);
-        // The line break is for readers in a terminal.
+        // The trailing newline is for terminals.
         bytes.push(b'\n');
-        // The answer to a write is told, however large it is.
+        // The response to a write bypasses the budget, so that it is always sent.
         let body = match O::METHOD.only_looks() {
             true => means.room.whole(by.holder, bytes)?,
             false => Body::from(bytes),
@@ -94,8 +94,8 @@ impl<T: Part> Tell for Large<T> {
 }
 
 impl<T: Item> Tell for Listed<T> {
-    /// The permit to look. It is kept until what was seen is counted. Whoever asks other nodes needs
-    /// none: it would be kept for as long as these take.
+    /// The snapshot permit, held until the snapshot has been charged to the budget. Operations that
+    /// query other nodes take none, because they would hold it while they wait.
     type Ready = Option<OwnedSemaphorePermit>;
 
     async fn ready<O: Operation<Answer = Self>>(
@@ -121,7 +121,7 @@ impl<T: Item> Tell for Listed<T> {
 }
 
 impl<T: Item> Tell for Streamed<T> {
-    /// The place of the stream.
+    /// The stream's permit.
     type Ready = Place;
 
     async fn ready<O: Operation<Answer = Self>>(
@@ -162,8 +162,8 @@ fn answered<O: Operation>(output: &Output<O>, body: Body) -> Response {
     let is_on_its_way = O::IS_ON_ITS_WAY.is_some_and(|is_on_its_way| is_on_its_way(output));
     let status = if is_on_its_way { StatusCode::ACCEPTED } else { StatusCode::OK };
     let mut response = in_json(status, body);
-    // A stamp is ASCII. If it cannot stand in a header, leaving it out is better than refusing the
-    // answer.
+    // Stamps are ASCII. If one is not a valid header value, omit the ETag rather than fail the
+    // response.
     if let Some(tag) =
         O::STAMP.and_then(|stamp| HeaderValue::try_from(format!("\"{}\"", stamp(output))).ok())
     {

@@ -1,8 +1,9 @@
-//! The requests that are under way on a connection, and whether anybody reads their answers.
+//! Tracks the in-flight requests of a connection, and detects clients that do not read their
+//! responses.
 //!
-//! With HTTP/2 a client can let an answer wait while its connection goes on, so what bounds the
-//! connection says nothing of the answer. A request is under way until the last byte of its answer was
-//! written, and keeps its place until then.
+//! With HTTP/2 a client can stall one response while the connection stays active, so a
+//! connection-level timeout does not cover it. A request is in flight, and holds its permit, until
+//! the last byte of its response has been written.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -16,17 +17,18 @@ use tokio::time::{Instant, timeout};
 use super::connections::{HEAD_TIMEOUT, REFUSING_MAX, STALL_MAX, drain};
 use super::places::Place;
 
-/// How many bytes of an answer are written at once. A reader is slow, and does not stall, as long as it
-/// takes so many in time.
+/// Size of a response chunk, in bytes. A client counts as stalled only if it fails to read one
+/// chunk within the write timeout.
 const PIECE_BYTES: usize = 16 * 1024;
 
-/// What happens on a connection. Cheap to clone; clones share it.
+/// The request activity of one connection. Cheap to clone; clones share the state.
 #[derive(Debug, Clone)]
 pub(super) struct Activity(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
-    /// The requests, each with the time since when its reader has not taken the piece that is there for it.
+    /// The in-flight requests, each with the time since which a chunk has been waiting for the
+    /// client.
     requests: BTreeMap<u64, Option<Instant>>,
     /// The number of the next request.
     next: u64,
@@ -40,7 +42,7 @@ impl Activity {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// Notes that a request is under way.
+    /// Registers an in-flight request.
     pub(super) fn begin(&self, place: Option<Place>) -> UnderWay {
         let mut state = self.state();
         let number = state.next;
@@ -49,13 +51,13 @@ impl Activity {
         UnderWay(Arc::new(Request { number, activity: self.clone(), _place: place }))
     }
 
-    /// Whether nothing has been asked for a while.
+    /// Returns whether there has been no request for `HEAD_TIMEOUT`.
     pub(super) fn is_idle(&self) -> bool {
         let state = self.state();
         state.requests.is_empty() && state.ended.elapsed() >= HEAD_TIMEOUT
     }
 
-    /// Whether a piece of an answer is there that the reader has not taken for a while.
+    /// Returns whether a response chunk has been unread for longer than the write timeout.
     pub(super) fn stalls(&self) -> bool {
         let state = self.state();
         state.requests.values().flatten().any(|since| since.elapsed() >= STALL_MAX)
@@ -66,7 +68,7 @@ impl Activity {
     }
 }
 
-/// A request that is under way until the last clone is dropped.
+/// A guard that keeps a request in flight until its last clone is dropped.
 #[derive(Debug, Clone)]
 pub(super) struct UnderWay(Arc<Request>);
 
@@ -78,19 +80,19 @@ struct Request {
 }
 
 impl UnderWay {
-    /// The body of the request. What nobody reads of it is thrown away for two seconds at most: HTTP/2
-    /// would else reset its stream, and some clients then lose the answer, which says why nobody read it.
+    /// Wraps the request body. Unread data is drained for up to two seconds, because HTTP/2 would
+    /// otherwise reset the stream, and some clients would then lose the error response.
     pub(super) fn asked(&self, body: Incoming) -> Body {
         Body::new(Question { body: Some(body), request: self.clone() })
     }
 
-    /// The body of the answer.
+    /// Wraps the response body.
     pub(super) fn answered(self, body: Body) -> Body {
         self.waits_for_reader(true);
         Body::new(Answer { body, left: Bytes::new(), request: self })
     }
 
-    /// Notes whether the reader has to take what is there before it gets more.
+    /// Records whether the response is waiting for the client to read.
     fn waits_for_reader(&self, waits: bool) {
         let since = waits.then(Instant::now);
         self.0.activity.state().requests.insert(self.0.number, since);
@@ -105,9 +107,9 @@ impl Drop for Request {
     }
 }
 
-/// The body of a request.
+/// A request body that drains its unread data when dropped.
 struct Question {
-    /// `None` once it is dropped.
+    /// `None` only during drop.
     body: Option<Incoming>,
     request: UnderWay,
 }
@@ -146,10 +148,10 @@ impl Drop for Question {
     }
 }
 
-/// An answer, in pieces that keep the request under way until they are written.
+/// A response body whose chunks keep the request in flight until they are written.
 struct Answer {
     body: Body,
-    /// What is left of the piece that the body gave last.
+    /// The remainder of the last frame from `body`.
     left: Bytes,
     request: UnderWay,
 }
@@ -162,7 +164,7 @@ impl hyper::body::Body for Answer {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        // The connection asks for the next piece once it has handed on the one before.
+        // The connection polls for the next chunk only after it has sent the previous one.
         self.request.waits_for_reader(false);
         if self.left.is_empty() {
             match ready!(Pin::new(&mut self.body).poll_frame(context)) {
@@ -243,7 +245,7 @@ mod tests {
         assert!(activity.state().requests.is_empty());
     }
 
-    /// A stream in which nothing happens has no reader that stalls.
+    /// An idle stream does not count as a stalled client.
     #[tokio::test(start_paused = true)]
     async fn an_answer_that_waits_for_its_content_is_no_stall() {
         let activity = Activity::new();

@@ -1,8 +1,7 @@
-//! HTTPS: the connections of browsers and programs from anywhere.
+//! The HTTPS listener, for browsers and API clients.
 //!
-//! Nobody is known here before it has signed in, so everything is bounded: how many connections there
-//! are and how many of one network, how long a handshake and the first request may take, and for how
-//! long a connection may do nothing.
+//! Clients are unauthenticated until they sign in, so everything is limited: connections in total
+//! and per network, the time for the handshake and the first request, and idle time.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -42,48 +41,48 @@ use super::peer::{Peer, agent_uid};
 use super::places::{Holder, Places, Size, Taken};
 use super::under_way::Activity;
 
-/// How many connections are open at once. One network has a quarter of what the others leave, and a
-/// proxy that the configuration names has places of its own.
+/// Limit on open connections. One network may use a quarter of what the others leave, and trusted
+/// proxies have a reserve.
 const CONNECTIONS: Size = Size { own: 256, rest: 1024 };
 
-/// How many requests are under way at once, until the last byte of their answers is written. With HTTP/2
-/// one connection can have many.
+/// Limit on in-flight requests, each counted until the last byte of its response is written. One
+/// HTTP/2 connection can have many.
 const REQUESTS: Size = Size { own: 256, rest: 2048 };
 
-/// How long the first bytes and the handshake may take.
+/// Timeout for the first bytes and the TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
-/// The first byte of a TLS connection: a record of the handshake (RFC 8446, section 5.1).
+/// The first byte of a TLS connection: the handshake record type (RFC 8446, section 5.1).
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// How many requests of one connection may be under way at once (HTTP/2).
+/// Maximum number of concurrent HTTP/2 streams per connection.
 const STREAMS_MAX: u32 = 32;
 
-/// How long the header of a request may be, in bytes.
+/// Maximum size of a request's headers, in bytes.
 const HEADER_BYTES_MAX: u32 = 16 * 1024;
 
-/// How much one request may send ahead of what is read (HTTP/2), in bytes.
+/// HTTP/2 flow-control window per stream, in bytes.
 const WINDOW_BYTES: u32 = 64 * 1024;
 
-/// How many bytes a client of HTTP/2 sends first: its preface and the head of its settings (RFC 9113,
+/// Length of an HTTP/2 client's preface plus the header of its SETTINGS frame, in bytes (RFC 9113,
 /// section 3.4).
 const PREFACE_BYTES: usize = 24 + 9;
 
-/// How often it is looked whether a connection does something.
+/// Interval between checks for idle or stalled connections.
 const LOOK_EVERY: Duration = Duration::from_secs(15);
 
-/// What HTTPS is served with.
+/// The socket and configuration of the HTTPS listener.
 pub struct Web {
     /// The listening socket.
     pub listener: TcpListener,
     /// The certificate.
     pub certificate: WebCertificate,
-    /// The addresses of the proxies that may tell who their client is.
+    /// Addresses of the proxies whose `X-Forwarded-For` header is trusted.
     pub proxies: Arc<[IpAddr]>,
 }
 
-/// Serves the router over HTTPS until `shutdown`, then lets requests under way end, for five seconds
-/// at most.
+/// Serves the router over HTTPS until `shutdown`, then gives in-flight requests up to five seconds
+/// to finish.
 pub async fn serve_web(web: Web, router: Router, shutdown: CancellationToken) {
     let places = Places::new(CONNECTIONS, agent_uid());
     let requests = Places::new(REQUESTS, agent_uid());
@@ -109,7 +108,7 @@ pub async fn serve_web(web: Web, router: Router, shutdown: CancellationToken) {
             false => Holder::from(address),
         };
         let Ok(place) = places.take(holder, 1) else {
-            // There is nothing to say before a handshake.
+            // No error can be sent before the TLS handshake, so just close the connection.
             refused.note(holder);
             continue;
         };
@@ -138,7 +137,8 @@ async fn serve_one(
     requests: Places,
     shutdown: CancellationToken,
 ) -> Result<(), String> {
-    // Without it small answers would wait for the confirmation of those before.
+    // Disable Nagle's algorithm, which would delay small responses until earlier ones are
+    // acknowledged.
     let _ = stream.set_nodelay(true);
     let begun = Instant::now();
     let mut first = [0];
@@ -224,7 +224,7 @@ fn too_many(taken: Taken) -> Response {
     refused(&ApiError::new(ErrorCode::Busy, message).hint("wait for the answers, and try again"))
 }
 
-/// Answers a request that came without TLS: a browser is sent to the same address with it.
+/// Redirects a plain HTTP request to the same URL with HTTPS.
 async fn redirect(stream: TcpStream) -> Result<(), String> {
     let answer = service_fn(|request: hyper::Request<Incoming>| async move {
         Ok::<Response, Infallible>(elsewhere(&request))
@@ -254,10 +254,10 @@ fn elsewhere(request: &hyper::Request<Incoming>) -> Response {
     }
 }
 
-/// A stream that breaks unless its first bytes come in time.
+/// A stream whose reads time out unless its first bytes arrive in time.
 struct Prompt<S> {
     stream: S,
-    /// How many bytes are still to come, and until when.
+    /// The number of bytes still expected, and their deadline.
     awaited: Option<(usize, Pin<Box<Sleep>>)>,
 }
 
@@ -305,10 +305,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Prompt<S> {
     }
 }
 
-/// Binds the port of the pages.
+/// Binds the TCP port of the web UI.
 ///
 /// # Errors
-/// Why not, in words.
+/// A message that explains why binding failed.
 pub async fn bind_web(address: SocketAddr) -> Result<TcpListener, String> {
     TcpListener::bind(address).await.map_err(|error| match error.kind() {
         io::ErrorKind::AddrInUse => {

@@ -1,8 +1,8 @@
-//! The metrics, in one table. What is scraped is written from it, and tests hold README, the dashboard
-//! and the alerts of `deploy/` to it.
+//! The table of all metrics. Scrapes are generated from it, and tests check the README and the
+//! dashboard and alerts in `deploy/` against it.
 //!
-//! Names and units follow Prometheus' conventions: base units, `_total` for what only grows, and times
-//! as seconds since 1970.
+//! Names and units follow the Prometheus conventions: base units, `_total` for counters, and Unix
+//! seconds for timestamps.
 
 use std::fmt::Write;
 
@@ -13,17 +13,17 @@ use peerage_types::notice::NoticeKind;
 
 use crate::api::Figures;
 
-/// How a metric moves.
+/// The Prometheus type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricKind {
-    /// It only grows, and begins anew when the agent starts.
+    /// Only increases, and resets when the agent starts.
     Counter,
-    /// It goes up and down.
+    /// Can increase and decrease.
     Gauge,
 }
 
 impl MetricKind {
-    /// Its word in the text format.
+    /// Returns the type's name in the text format.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Counter => "counter",
@@ -34,19 +34,19 @@ impl MetricKind {
 
 /// A metric of this node.
 pub struct Metric {
-    /// Its name.
+    /// The metric's name.
     pub name: &'static str,
-    /// How it moves.
+    /// Counter or gauge.
     pub kind: MetricKind,
-    /// What tells its series apart; `None` where it has only one.
+    /// The label that distinguishes its series, or `None` if it has only one.
     pub label: Option<&'static str>,
-    /// What it says, in one sentence.
+    /// The one-sentence help text.
     pub help: &'static str,
     read: fn(&Figures) -> Vec<Sample>,
 }
 
-/// The value of the label and that of the metric, as they are written. A metric without a label has one
-/// sample, or none where there is nothing to tell.
+/// A formatted label value and metric value. A metric without a label has one sample, or none if it
+/// is unavailable.
 type Sample = (String, String);
 
 const fn gauge(
@@ -66,7 +66,7 @@ const fn counter(
     Metric { name, kind: MetricKind::Counter, label: None, help, read }
 }
 
-/// All metrics, in the order in which they are told.
+/// All metrics, in output order.
 pub const METRICS: &[Metric] = &[
     gauge("peerage_build_info", Some("version"), "Always 1; the label tells the version.", |f| {
         vec![labelled(&f.status.version, 1)]
@@ -288,7 +288,7 @@ fn is_in_sync(member: &Member, figures: &Figures) -> bool {
     member.is_self || member.digest.as_ref() == Some(&figures.status.settings.digest)
 }
 
-/// The figures in Prometheus' text format.
+/// Renders the metrics in the Prometheus text format.
 pub(super) fn text(figures: &Figures) -> String {
     let mut text = String::new();
     for metric in METRICS {
@@ -308,7 +308,7 @@ pub(super) fn text(figures: &Figures) -> String {
     text
 }
 
-/// The figures for other formats.
+/// Returns the metrics as samples for other formats.
 pub(super) fn samples(figures: &Figures) -> Vec<metrics::Sample> {
     let of_metric = |metric: &'static Metric| {
         (metric.read)(figures).into_iter().filter_map(|(of, value)| {
@@ -323,7 +323,7 @@ pub(super) fn samples(figures: &Figures) -> Vec<metrics::Sample> {
     METRICS.iter().flat_map(of_metric).collect()
 }
 
-/// The value of a label, with what would end it or its line escaped.
+/// Escapes backslashes, quotes and newlines in a label value.
 fn escaped(value: &str) -> String {
     value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
@@ -353,7 +353,7 @@ mod tests {
         assert_eq!(escaped("a\"} 1\nb\\"), "a\\\"} 1\\nb\\\\");
     }
 
-    /// The words in a text that begin as our metrics do.
+    /// Returns the words in `text` that start with `peerage_`.
     fn names(text: &str) -> BTreeSet<&str> {
         let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
         text.split(|c| !is_part(c)).filter(|word| word.starts_with("peerage_")).collect()

@@ -1,8 +1,7 @@
-//! What monitoring systems ask this node, apart from the operations: `/healthz`, whether it is ready,
-//! and `/metrics`, its figures for Prometheus.
+//! The monitoring endpoints: `/healthz` for readiness and `/metrics` for Prometheus.
 //!
-//! `/healthz` is for load balancers and for strangers, so it tells no names. `/metrics` names the
-//! members, so it takes the right `dc.audit` on `/`, unless the configuration opens it to everyone.
+//! `/healthz` is for load balancers and unauthenticated clients, so it reveals no names. `/metrics`
+//! names the members, so it requires `dc.audit` on `/` unless the configuration makes it public.
 
 mod metrics;
 
@@ -30,13 +29,13 @@ use crate::http::{refused, signed_in};
 
 pub use metrics::{METRICS, Metric, MetricKind};
 
-/// Prometheus' text format.
+/// Content type of the Prometheus text format.
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// For how long the figures are told again as they are.
+/// How long the rendered metrics are cached.
 const TOLD_FOR: Duration = Duration::from_secs(1);
 
-/// The routes for monitoring. With `is_open`, everyone may read the metrics.
+/// Returns the monitoring routes. With `is_open`, the metrics need no authentication.
 pub fn routes(agent: Agent, is_open: bool) -> Router {
     let desk = Desk { agent, is_open, told: Arc::default() };
     let figures = |State(desk): State<Desk>, Extension(asking): Extension<Asking>| async move {
@@ -45,7 +44,7 @@ pub fn routes(agent: Agent, is_open: bool) -> Router {
     Router::new().route("/healthz", get(health)).route("/metrics", get(figures)).with_state(desk)
 }
 
-/// Reads the same metrics for the servers to which this node sends them.
+/// Returns a source of the same metrics, for pushing to external metric servers.
 pub fn meter(agent: Agent) -> Meter {
     let started_ms = agent.now_ms();
     Arc::new(move || {
@@ -59,13 +58,13 @@ pub fn meter(agent: Agent) -> Meter {
     })
 }
 
-/// Where monitoring systems ask.
+/// The state of the monitoring endpoints.
 #[derive(Clone)]
 struct Desk {
     agent: Agent,
     /// Whether everyone may read the metrics.
     is_open: bool,
-    /// The text that was told last, and when it was made.
+    /// The cached metrics text and its creation time.
     told: Arc<Mutex<Option<(Instant, Bytes)>>>,
 }
 
@@ -86,7 +85,7 @@ impl Desk {
             let right = Verb::audit(Area::DataCenter).on(Resource::Root);
             admit(&policy, &*signed_in(asking)?, right)?;
         }
-        // However many ask, and whoever they are, the figures are gathered once a second.
+        // Collect the metrics at most once a second, regardless of the number of clients.
         let mut told = self.told.lock().await;
         let text = match told.take().filter(|(made, _)| made.elapsed() < TOLD_FOR) {
             Some((made, text)) => (made, text),

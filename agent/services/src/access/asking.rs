@@ -1,4 +1,4 @@
-//! Who asks, as every handler of a request finds it.
+//! The request context that every handler receives.
 
 use std::sync::Arc;
 
@@ -7,34 +7,35 @@ use peerage_model::access::{Caller, Proof, User};
 use super::sessions::Visitor;
 use super::sign_in::{NotSignedIn, SignIn};
 
-/// Who asks, and from where. It has no `Debug`, since whoever has the ticket is signed in.
+/// The caller of a request and its origin. Does not implement `Debug`, because the ticket is a
+/// credential.
 #[derive(Clone)]
 pub struct Asking {
-    /// The caller; why it is not known, where it is not.
+    /// The authenticated caller, or the reason why there is none.
     pub who: Result<Arc<Caller>, Stranger>,
-    /// From where it asks; `None` for a process on the socket, and for a member.
+    /// The client. `None` for a process on the local socket and for a member.
     pub from: Option<Visitor>,
-    /// The ticket that it has shown.
+    /// The session ticket that the caller presented.
     pub ticket: Option<Arc<str>>,
 }
 
-/// Why a caller is not known.
+/// The reason why a caller is not authenticated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stranger {
-    /// It has shown nothing.
+    /// The caller presented no credentials.
     Silent,
-    /// What it has shown does not hold.
+    /// The caller's credentials were rejected.
     Refused(NotSignedIn),
 }
 
 impl Asking {
-    /// A caller that its listener knows.
+    /// Creates the context for a caller that the listener has already authenticated.
     pub fn known(caller: Arc<Caller>) -> Self {
         Self { who: Ok(caller), from: None, ticket: None }
     }
 
-    /// Whether the caller's ticket or token still holds. Streams ask this, since they may stay open for
-    /// longer.
+    /// Returns whether the caller's ticket or token is still valid. Streams check this, because
+    /// they can outlive it.
     pub fn still_holds(&self, sign_in: &SignIn) -> bool {
         match (&self.who, &self.ticket, &self.from) {
             (Ok(_), Some(ticket), Some(from)) => sign_in.by_ticket(ticket, from, false).is_ok(),

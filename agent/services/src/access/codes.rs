@@ -1,4 +1,4 @@
-//! Takes the codes that users show beside their passwords, each once.
+//! Verifies TOTP and recovery codes, and ensures that each is used only once.
 
 use std::time::Duration;
 
@@ -9,21 +9,21 @@ use peerage_node::node::Node;
 use peerage_node::replica::{Untransacted, Views};
 use tokio::time::Instant;
 
-/// How long the members that are alive may take to say that they know of a code. One that answers and
-/// cannot write must not keep everybody out, so nobody waits longer for it.
+/// Timeout for the online members to confirm that a code was used. It is bounded so that a member
+/// that responds but cannot write does not block all sign-ins.
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);
 
-/// Why a code does not count.
+/// The reason why a code was not accepted.
 #[derive(Debug)]
 pub(super) enum Untaken {
-    /// It does not count, for this reason.
+    /// The code was rejected for this reason.
     Wrong(&'static str),
-    /// This node cannot tell, or cannot write down that it was taken.
+    /// This node cannot verify the code, or cannot record its use.
     Unable(String),
 }
 
-/// Takes a code of a user, so that no other node that this one reaches takes it, too. Answers with what it
-/// is called in the events.
+/// Verifies a user's code and marks it as used, so that no other reachable node accepts it. Returns
+/// a description of the code for events.
 pub(super) async fn take(node: &Node, account: &Account, code: &str) -> Result<String, Untaken> {
     const WRONG: Untaken = Untaken::Wrong("the code was wrong, or was used before");
     let (Some(membership), Some(codes)) = (node.membership(), &account.codes) else {

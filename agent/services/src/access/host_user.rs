@@ -1,21 +1,21 @@
-//! The users that this host lists, as of passwd(5).
+//! Looks up this host's local users in passwd(5).
 
 use std::fs;
 
-/// Where a host lists its users.
+/// Path of the user database.
 const PASSWD: &str = "/etc/passwd";
 
 /// A user of this host.
 #[derive(Debug, PartialEq, Eq)]
 pub struct HostUser {
-    /// Its name.
+    /// The user name.
     pub name: String,
-    /// The number of its first group.
+    /// The id of the primary group.
     pub group: u32,
 }
 
 impl HostUser {
-    /// The user with this number, as the host lists it now. A file that cannot be read tells nothing.
+    /// Looks up the user with this uid. Returns `None` if there is none or the file cannot be read.
     pub fn of(uid: u32) -> Option<Self> {
         Self::find(&fs::read_to_string(PASSWD).ok()?, uid)
     }

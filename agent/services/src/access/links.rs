@@ -1,4 +1,5 @@
-//! Sign-in links: each is good once, for five minutes, and signs in whoever asked for it.
+//! One-time sign-in links. A link is valid for five minutes and signs in as the user who requested
+//! it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,13 +9,14 @@ use data_encoding::BASE64URL_NOPAD;
 use peerage_model::access::Process;
 use sha2::{Digest, Sha256};
 
-/// How long a sign-in link is good.
+/// Lifetime of a sign-in link.
 pub const LINK_LASTS: Duration = Duration::from_secs(300);
 
-/// How many links may be open at once; beyond that the oldest of the user who has most ends.
+/// Maximum number of unused links. Beyond it, the oldest link of the user with the most links is
+/// evicted.
 const LINKS_MAX: usize = 64;
 
-/// The links that were not used yet. Of the secrets only their hashes are kept.
+/// The unused links, keyed by the hash of their secret. The secrets themselves are not stored.
 #[derive(Debug, Default)]
 pub(super) struct Links {
     open: BTreeMap<[u8; 32], Open>,
@@ -27,7 +29,7 @@ struct Open {
 }
 
 impl Links {
-    /// Makes a link for a process; returns its secret. `now` is of a clock that never goes back.
+    /// Creates a link for a process and returns its secret. `now` is monotonic time.
     pub(super) fn make(&mut self, process: Process, now: Duration) -> String {
         self.open.retain(|_, open| open.until > now);
         if self.open.len() >= LINKS_MAX {
@@ -44,7 +46,7 @@ impl Links {
         secret
     }
 
-    /// Uses a link up; `None` where there is no such link, or no more.
+    /// Consumes a link. Returns `None` if it is unknown, used or expired.
     pub(super) fn take(&mut self, secret: &str, now: Duration) -> Option<Process> {
         let open = self.open.remove(&hash(secret.trim()))?;
         (open.until > now).then_some(open.process)

@@ -1,8 +1,8 @@
-//! Who asks this node, and what they may do here: the rule is `peerage_model::access`.
+//! Authentication and authorization of requests to this node. The logic is in
+//! `peerage_model::access`.
 //!
-//! [`Rights`] puts together what the Data Center has decided and what this host knows of its users.
-//! [`SignIn`] finds out who somebody is: by a password, a sign-in link, the ticket of a session, or an
-//! API token.
+//! [`Rights`] combines the cluster's access policy with this host's local users. [`SignIn`]
+//! authenticates a caller by password, sign-in link, session ticket or API token.
 
 mod asking;
 mod codes;

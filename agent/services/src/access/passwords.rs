@@ -1,6 +1,6 @@
-//! Passwords: hashed by argon2id (RFC 9106), a few at a time, so that sign-ins can neither fill the
-//! memory nor keep the agent's processors. They are hashed in their composed form (NFC), since systems
-//! send some letters as one character or as two.
+//! Password hashing with argon2id (RFC 9106). Concurrency is limited, so that sign-ins cannot
+//! exhaust the agent's memory or CPU. Passwords are normalized to NFC, because systems differ in
+//! whether they send some letters as one character or two.
 
 use std::sync::Arc;
 use std::thread::available_parallelism;
@@ -10,23 +10,23 @@ use argon2::{Algorithm, Argon2, Params, PasswordHasher, PasswordVerifier, Versio
 use peerage_crdt::composed;
 use tokio::sync::Semaphore;
 
-/// How many KiB one hash takes, and how many passes: OWASP's Password Storage Cheat Sheet names 19 MiB
-/// and two passes first.
+/// Memory cost of one hash, in KiB. 19 MiB with two passes is the first recommendation of the OWASP
+/// Password Storage Cheat Sheet.
 const MEMORY_KIB: u32 = 19 * 1024;
 const PASSES: u32 = 2;
 
-/// How many hashes are made at once at most: each takes [`MEMORY_KIB`].
+/// Maximum number of concurrent hashes. Each uses [`MEMORY_KIB`].
 const AT_ONCE_MAX: usize = 2;
 
-/// How many sign-ins may wait for their turn.
+/// Maximum number of queued sign-ins.
 const WAITING_MAX: usize = 64;
 
-/// As many sign-ins wait as may.
+/// The password hashing queue is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("too many people sign in just now: try again in a moment")]
 pub struct Crowded;
 
-/// Where passwords are hashed. Cheap to clone; clones share it.
+/// A password hasher with a concurrency limit. Cheap to clone; clones share the limit.
 #[derive(Debug, Clone)]
 pub(super) struct Passwords {
     turns: Arc<Semaphore>,
@@ -35,14 +35,14 @@ pub(super) struct Passwords {
 
 impl Passwords {
     pub(super) fn new() -> Self {
-        // One processor stays free for the agent, where there are several.
+        // Leave a CPU free for the agent if there are several.
         let processors = available_parallelism().map_or(1, usize::from);
         let at_once = (processors / 2).clamp(1, AT_ONCE_MAX);
         let semaphore = |permits| Arc::new(Semaphore::new(permits));
         Self { turns: semaphore(at_once), places: semaphore(WAITING_MAX) }
     }
 
-    /// The hash of a password, as a PHC string.
+    /// Hashes a password into a PHC string.
     ///
     /// # Errors
     /// [`Crowded`].
@@ -55,8 +55,8 @@ impl Passwords {
         .await
     }
 
-    /// Whether a password has this hash. Without a hash it takes as long, and the answer is `false`: so
-    /// the time does not tell which names there are.
+    /// Verifies a password against a hash. Without a hash it takes just as long and returns
+    /// `false`, so timing does not reveal which users exist.
     ///
     /// # Errors
     /// [`Crowded`].
@@ -83,7 +83,7 @@ impl Passwords {
     ) -> Result<T, Crowded> {
         let place = self.places.clone().try_acquire_owned().map_err(|_| Crowded)?;
         let turn = self.turns.clone().acquire_owned().await.map_err(|_| Crowded)?;
-        // The turn ends with the work, also where nobody waits for it any more.
+        // Hold the permits until the work ends, even if the caller is cancelled.
         let done = tokio::task::spawn_blocking(move || {
             let _held = (place, turn);
             yield_to_others();
@@ -98,11 +98,11 @@ fn argon2() -> Argon2<'static> {
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
 }
 
-/// Gives this thread the least share of the processors, so that the agent goes on answering. The
-/// thread keeps it: other work of such threads waits for files, and not for a processor.
+/// Gives this thread the lowest CPU priority, so that the agent stays responsive. The priority is
+/// not restored: other work on blocking threads is I/O-bound.
 fn yield_to_others() {
     const LEAST: i32 = 19;
-    // Without it everything works, only slower beside a sign-in.
+    // On failure, the agent is only slower during a sign-in.
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), LEAST);
 }
 

@@ -1,7 +1,7 @@
-//! Who may do what, as it stands at each moment.
+//! Provides the current access policy.
 //!
-//! The rights are not frozen while a connection or a stream is open: a user whom root takes out of
-//! the group may do no more from the next call on.
+//! Permissions are not cached for the lifetime of a connection or stream: a user whom root removes
+//! from the group loses access with the next call.
 
 use std::fs;
 use std::io;
@@ -13,37 +13,37 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use peerage_model::access::{Caller, Host, Policy};
 use peerage_node::node::Node;
 
-/// For how long a file may be written again without a new time of its change: the kernel's clock for
-/// files ticks every few milliseconds.
+/// Upper bound on the time in which a file can be rewritten without a new ctime. The kernel's file
+/// timestamp clock ticks every few milliseconds.
 const TICK: Duration = Duration::from_secs(1);
 
-/// The rights on this agent. Cheap to clone; clones share it.
+/// The source of this agent's access policy. Cheap to clone; clones share state.
 #[derive(Clone)]
 pub struct Rights {
-    /// The node tells what its Data Center has decided.
+    /// Provides the cluster's part of the policy.
     node: Arc<Node>,
     users: Arc<HostUsers>,
 }
 
-/// The users of this host, as its files tell them apart.
+/// A cache of the host's group membership.
 #[derive(Debug)]
 struct HostUsers {
-    /// The name of the group whose members get grants of their own.
+    /// The name of the group whose members get their own grants.
     group: String,
-    /// Where the host lists its groups, as of group(5).
+    /// Path of the group(5) file.
     groups: PathBuf,
     agent_uid: u32,
     known: Mutex<Option<Known>>,
 }
 
-/// How the host's users are told apart, as of one reading of its file of groups.
+/// The result of one read of the group file.
 #[derive(Debug)]
 struct Known {
     host: Arc<Host>,
     file: Option<Version>,
 }
 
-/// One version of a file, as far as its inode tells versions apart.
+/// The inode metadata that identifies a version of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Version {
     inode: u64,
@@ -52,19 +52,19 @@ struct Version {
 }
 
 impl Rights {
-    /// The rights on this node. `group` is the name of the group that is told apart, as the file
-    /// `groups` lists it. If that file cannot be read, nobody is in the group.
+    /// Creates the policy source for `node`. `group` is the name of the group with its own grants,
+    /// looked up in the file `groups`. If that file cannot be read, the group is empty.
     pub fn new(node: Arc<Node>, group: String, groups: PathBuf) -> Self {
         Self { node, users: Arc::new(HostUsers::new(group, groups)) }
     }
 
-    /// The policy as it stands now.
+    /// Returns the current policy.
     pub fn policy(&self) -> Policy {
         self.policy_with(self.users.now())
     }
 
-    /// The policy as it stands now, to decide what this one caller may do. It looks at the host's file of
-    /// groups only where that file can change the decision.
+    /// Returns the current policy for deciding about one caller. Checks the group file only if it
+    /// can affect the decision.
     pub fn policy_for(&self, caller: &Caller) -> Policy {
         match caller {
             Caller::Process(process) if process.uid != 0 => self.policy(),
@@ -87,7 +87,7 @@ impl HostUsers {
         Self { group, groups, agent_uid, known: Mutex::default() }
     }
 
-    /// How the users are told apart now. The host's file is read where it has changed.
+    /// Returns the current group membership, and rereads the file if it has changed.
     fn now(&self) -> Arc<Host> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let file = Version::of(&self.groups).ok();
@@ -95,8 +95,8 @@ impl HostUsers {
             Some(known) if known.file.is_some() && known.file == file => known.host.clone(),
             _ => {
                 let host = Arc::new(self.read());
-                // If the file was changed just now, its next change might not show in the inode: so
-                // this version is not kept.
+                // If the file changed just now, its next change may not alter the ctime, so this
+                // version is not cached.
                 let file = file.filter(Version::is_settled);
                 *known = Some(Known { host: host.clone(), file });
                 host
@@ -104,7 +104,7 @@ impl HostUsers {
         }
     }
 
-    /// How the users were told apart when the host's file was last read.
+    /// Returns the group membership as of the last read.
     fn last(&self) -> Arc<Host> {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let host = known.as_ref().map(|known| known.host.clone());
@@ -131,7 +131,7 @@ impl Version {
         Ok(Self { inode: found.ino(), bytes: found.len(), changed })
     }
 
-    /// Whether a further change of the file would show in its inode.
+    /// Returns whether another change to the file would alter its ctime.
     fn is_settled(&self) -> bool {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let changed = Duration::from_secs(u64::try_from(self.changed.0).unwrap_or(0));
@@ -180,8 +180,8 @@ mod tests {
         let file = folder.path().join("group");
         let users = HostUsers::new("peerage".into(), file.clone());
         assert_eq!(users.now().group_id, None, "there is no file");
-        // The texts have one length, and are written within one tick of the kernel's clock for
-        // files.
+        // The contents have the same length and are written within one tick of the file timestamp
+        // clock.
         for id in [990, 991, 992] {
             fs::write(&file, format!("peerage:x:{id}:alice\n")).unwrap();
             assert_eq!(users.now().group_id, Some(id));

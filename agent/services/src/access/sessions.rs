@@ -1,6 +1,6 @@
-//! The sessions that this node has seen since its agent started: when each was used last, and from
-//! where. The ticket of a user of the Data Center needs no such memory; it is for the people whose
-//! sessions these are. A session of a user of this host ends when it is forgotten here.
+//! The sessions that this node has seen since its agent started, with the time and origin of their
+//! last use. A cluster user's ticket is valid without this table, which only lets users review
+//! their sessions. A local user's session ends when it is evicted from here.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -9,43 +9,43 @@ use std::net::IpAddr;
 use peerage_model::access::{Bearer, Ticket};
 use peerage_types::id::{SessionId, UserId};
 
-/// How many sessions are remembered; beyond that the one that was used least lately is forgotten.
+/// Maximum number of tracked sessions. Beyond it, a least recently used session is evicted.
 const SESSIONS_MAX: usize = 1024;
 
-/// How much is kept of what a browser calls itself, in characters.
+/// Maximum stored length of a User-Agent, in characters.
 const BROWSER_CHARS_MAX: usize = 200;
 
-/// From where somebody asks.
+/// The client that sent a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Visitor {
-    /// The address.
+    /// The client's IP address.
     pub address: IpAddr,
-    /// What the browser calls itself.
+    /// The User-Agent header.
     pub browser: Option<String>,
 }
 
-/// What is known of a session.
+/// The tracked state of a session.
 #[derive(Debug, Clone)]
 pub struct Seen {
-    /// The ticket that was shown last.
+    /// The most recently presented ticket.
     pub ticket: Ticket,
-    /// Whose session it is, by name.
+    /// The name of the session's user.
     pub name: String,
-    /// From where it was used last.
+    /// The client that last used the session.
     pub from: Visitor,
-    /// When it was used last, in milliseconds since 1970.
+    /// Time of the last use, in Unix milliseconds.
     pub used_ms: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     seen: BTreeMap<SessionId, Seen>,
-    /// The latest sessions that were ended here.
+    /// The sessions most recently ended on this node.
     ended: VecDeque<SessionId>,
 }
 
 impl Sessions {
-    /// Notes that a session is used.
+    /// Records a use of a session.
     pub(super) fn note(&mut self, ticket: &Ticket, name: &str, from: &Visitor, now_ms: u64) {
         if let Some(seen) = self.seen.get_mut(&ticket.session) {
             seen.used_ms = now_ms;
@@ -67,8 +67,8 @@ impl Sessions {
         self.seen.insert(ticket.session, Seen { ticket, name, from: cut(from), used_ms: now_ms });
     }
 
-    /// Forgets the session that was used least lately of whoever has most, so that nobody can end those
-    /// of others by signing in again and again.
+    /// Evicts the least recently used session of the user with the most sessions, so that repeated
+    /// sign-ins cannot end other users' sessions.
     fn forget_one(&mut self) {
         let mut counts: HashMap<Holder<'_>, usize> = HashMap::new();
         self.seen.values().for_each(|seen| *counts.entry(holder(&seen.ticket)).or_default() += 1);
@@ -78,12 +78,12 @@ impl Sessions {
         last.map(|id| self.seen.remove(&id));
     }
 
-    /// Whether the session is remembered.
+    /// Returns whether the session is tracked.
     pub(super) fn knows(&self, session: &SessionId) -> bool {
         self.seen.contains_key(session)
     }
 
-    /// The sessions that have not ended by themselves, the one that was used last first.
+    /// Returns the sessions that have not expired, most recently used first.
     pub(super) fn open(&self, now_ms: u64) -> Vec<Seen> {
         let is_open = |seen: &&Seen| now_ms < seen.ticket.times.idle_ms();
         let mut open: Vec<Seen> = self.seen.values().filter(is_open).cloned().collect();
@@ -104,7 +104,7 @@ impl Sessions {
     }
 }
 
-/// Whose a session is: a user of the Data Center, or of this host.
+/// The owner of a session: a cluster user or a local user.
 #[derive(PartialEq, Eq, Hash)]
 enum Holder<'t> {
     User(&'t UserId),

@@ -1,4 +1,4 @@
-//! `SignIn` finds out who somebody is.
+//! Authentication by password, TOTP code, sign-in link, session ticket or API token.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,57 +22,57 @@ use super::passwords::{Crowded, Passwords};
 use super::rights::Rights;
 use super::sessions::{Seen, Sessions, Visitor};
 
-/// How many uses of tokens are remembered that are on their way to the record.
+/// Maximum number of tokens tracked to deduplicate writes of their last-use time.
 const USES_MAX: usize = 1024;
 
-/// Why somebody is not signed in. The text is for whoever tried.
+/// An authentication failure. The message is shown to the caller.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotSignedIn {
-    /// The name, the password or the code is wrong; which of them is not told.
+    /// The name, password or code is wrong. The error does not reveal which.
     #[error("the name or the password is wrong, or the code, if this user has an app for codes")]
     Wrong,
-    /// The password is right, and the user may not sign in.
+    /// The password is correct, but the user may not sign in.
     #[error("{0}")]
     Barred(String),
-    /// There is no such link, or no more.
+    /// The link is unknown, used or expired.
     #[error("this sign-in link was used already, or is older than five minutes")]
     NoLink,
     /// There were too many attempts.
     #[error(transparent)]
     TooMany(#[from] TooMany),
-    /// Too many sign in at once.
+    /// Too many sign-ins are in progress.
     #[error(transparent)]
     Crowded(#[from] Crowded),
-    /// The token is none, or not whole.
+    /// The token is malformed or incomplete.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// The token holds no more.
+    /// The token is revoked, expired or unknown.
     #[error("this token was revoked, has expired, or was never made here")]
     TokenGone,
-    /// The ticket does not hold.
+    /// The ticket is not valid.
     #[error(transparent)]
     Ticket(#[from] TicketError),
 }
 
-/// Somebody who has just signed in. It has no `Debug`, since whoever has the ticket is signed in.
+/// A newly issued session ticket. Does not implement `Debug`, because the ticket is a credential.
 #[derive(Clone)]
 pub struct SignedIn {
-    /// The text that the browser shows from now on.
+    /// The encoded ticket that the browser presents from now on.
     pub ticket: String,
-    /// When the session ends in any case, in milliseconds since 1970.
+    /// Absolute expiry of the session, in Unix milliseconds.
     pub ends_ms: u64,
 }
 
-/// Somebody who has shown a ticket.
+/// A caller authenticated by a ticket.
 #[derive(Clone)]
 pub struct Recognised {
-    /// Who it is.
+    /// The caller.
     pub caller: Caller,
-    /// The text that takes the place of the ticket, which has grown old.
+    /// A replacement ticket, if the presented one was due for renewal.
     pub renewed: Option<SignedIn>,
 }
 
-/// Finds out who somebody is. Cheap to clone; clones share it.
+/// Authenticates callers. Cheap to clone; clones share state.
 #[derive(Clone)]
 pub struct SignIn(Arc<Desk>);
 
@@ -83,14 +83,14 @@ struct Desk {
     attempts: Mutex<Attempts>,
     links: Mutex<Links>,
     sessions: Mutex<Sessions>,
-    /// The tokens whose last use is on its way to the record, with the hour of it.
+    /// The hour for which each token's use has already been submitted for recording.
     uses: Mutex<BTreeMap<TokenId, u64>>,
-    /// The failed attempts that were told, by name and network.
+    /// Throttles failed sign-in events, by user name and source network.
     failures: Lines<(String, Option<Source>)>,
 }
 
 impl SignIn {
-    /// Finds out who asks this node.
+    /// Creates the authenticator for `node`.
     pub fn new(node: Arc<Node>, rights: Rights) -> Self {
         Self(Arc::new(Desk {
             node,
@@ -104,12 +104,12 @@ impl SignIn {
         }))
     }
 
-    /// The rights on this node.
+    /// Returns the source of the access policy.
     pub fn rights(&self) -> &Rights {
         &self.0.rights
     }
 
-    /// Signs a user in by its password, and by a code where it has to show one.
+    /// Signs a user in by password, and by TOTP code if the user has one configured.
     ///
     /// # Errors
     /// [`NotSignedIn`].
@@ -127,8 +127,8 @@ impl SignIn {
         let account = policy.access.account_of(name);
         let hash = account.as_ref().and_then(|account| account.password.clone());
         let is_right = desk.passwords.verify(password, hash).await;
-        // Where a code is to come, too, the right password alone gives nothing back: whoever tries passwords
-        // would notice.
+        // If a code is also required, a correct password alone does not refund the attempt, because
+        // that would reveal it to someone guessing passwords.
         let needs_code = account.as_ref().is_some_and(|account| account.codes.is_some());
         let mut attempt = Some(attempt);
         let mut give_back = || {
@@ -164,8 +164,8 @@ impl SignIn {
         Ok(self.begin(bearer, &account.name.shown, &by, from))
     }
 
-    /// Takes the code of a user that has shown the right password; answers with what the code is called.
-    /// Such a user must have codes.
+    /// Consumes the code of a user who has given the correct password, and returns a description of
+    /// the code. The user must have TOTP enabled.
     ///
     /// # Errors
     /// [`NotSignedIn::Wrong`], [`NotSignedIn::TooMany`] or [`NotSignedIn::Barred`].
@@ -194,9 +194,9 @@ impl SignIn {
         })
     }
 
-    /// Makes a sign-in link for a process of this host; returns its secret, and until when it is
-    /// good, in milliseconds since 1970. `None` for any other caller: a link that is made in a
-    /// session would begin a new one, and so let the session outlast its end.
+    /// Creates a sign-in link for a local process. Returns its secret and its expiry in Unix
+    /// milliseconds. Returns `None` for any other caller, because a link created within a session
+    /// could extend that session past its expiry.
     pub fn make_link(&self, caller: &Caller) -> Option<(String, u64)> {
         let policy = self.0.rights.policy();
         let Caller::Process(process @ Process { session: None, .. }) = caller else {
@@ -206,12 +206,12 @@ impl SignIn {
         Some((secret, policy.now_ms + super::LINK_LASTS.as_millis() as u64))
     }
 
-    /// Signs in whoever asked for a link.
+    /// Signs in as the user who requested the link.
     ///
     /// # Errors
     /// [`NotSignedIn`].
     pub fn by_link(&self, secret: &str, from: &Visitor) -> Result<SignedIn, NotSignedIn> {
-        // Nobody guesses a secret of 192 bits, so attempts need no bound.
+        // A 192-bit secret cannot be guessed, so attempts are not rate limited.
         let now = self.0.node.now().mono;
         let process = lock(&self.0.links).take(secret, now).ok_or(NotSignedIn::NoLink)?;
         let name = process.to_string();
@@ -229,8 +229,8 @@ impl SignIn {
         self.signed(&ticket)
     }
 
-    /// Finds out who shows a ticket. `is_active` tells whether a person does something, and not only
-    /// a page that is open.
+    /// Authenticates a caller by session ticket. `is_active` is true for a user action, and false
+    /// for a background request of an open page.
     ///
     /// # Errors
     /// [`TicketError`].
@@ -251,7 +251,8 @@ impl SignIn {
             if sessions.has_ended(&ticket.session) {
                 return Err(TicketError::Ended);
             }
-            // No record ends the session of a user of this host, so it holds while it is known here.
+            // No replicated record can end a local user's session, so it is valid only while it is
+            // tracked here.
             let is_local = matches!(ticket.bearer, Bearer::Local { .. });
             if is_local && !sessions.knows(&ticket.session) {
                 return Err(TicketError::Forgotten);
@@ -266,8 +267,9 @@ impl SignIn {
         Ok(Recognised { caller, renewed: renewed.map(|ticket| self.signed(&ticket)) })
     }
 
-    /// The ticket with which a user of this host stays signed in after the node has left its Data Center;
-    /// `ticket` held right before. `None` for a user of the Data Center, who is nobody here any more.
+    /// Reissues a local user's ticket so that the session survives the node leaving its cluster.
+    /// `ticket` must have been valid just before. Returns `None` for a cluster user, who no longer
+    /// exists here.
     pub fn after_leaving(&self, ticket: &str) -> Option<SignedIn> {
         let ticket = Ticket::read(ticket).ok()?;
         let desk = &self.0;
@@ -284,7 +286,7 @@ impl SignIn {
         Some(self.signed(&Ticket { datacenter: None, times, ..ticket }))
     }
 
-    /// Finds out whose token this is, and records its use.
+    /// Authenticates a caller by API token and records its use.
     ///
     /// # Errors
     /// [`NotSignedIn`].
@@ -293,7 +295,7 @@ impl SignIn {
         let policy = self.0.rights.policy();
         let token = policy.access.token(&shown.id).filter(|token| {
             let (one, other) = (token.hash.as_bytes(), shown.hash());
-            // Both are hashes, so the time that comparing takes tells nothing of a secret.
+            // Both values are hashes, so comparison timing reveals nothing about the secret.
             one == other.as_bytes() && token.holds_at(policy.now_ms)
         });
         let token = token.ok_or(NotSignedIn::TokenGone)?;
@@ -304,7 +306,7 @@ impl SignIn {
         Ok(Caller::User(User { id: token.user, name, by: Proof::Token(token.id) }))
     }
 
-    /// Writes down that a token was used, once for each hour.
+    /// Records that a token was used, at most once per hour.
     fn record_use(&self, token: TokenId, now_ms: u64) {
         let edit = Token::using(now_ms);
         let hour = now_ms / peerage_model::access::USE_TOLD_EVERY_MS;
@@ -328,7 +330,7 @@ impl SignIn {
         });
     }
 
-    /// The hash of a new password.
+    /// Hashes a new password.
     ///
     /// # Errors
     /// [`Crowded`].
@@ -336,8 +338,8 @@ impl SignIn {
         self.0.passwords.hash(password).await
     }
 
-    /// Checks that a user who is signed in knows the own password: whoever sits down at an open session
-    /// must not take the account over.
+    /// Verifies the password of a signed-in user again, so that access to an open session is not
+    /// enough to take over the account.
     ///
     /// # Errors
     /// [`NotSignedIn::Wrong`], [`NotSignedIn::TooMany`] or [`NotSignedIn::Crowded`].
@@ -354,7 +356,7 @@ impl SignIn {
         Err(NotSignedIn::Wrong)
     }
 
-    /// The sessions that this node has seen and that have not ended, the one that was used last first.
+    /// Returns the active sessions that this node has seen, most recently used first.
     pub fn sessions(&self) -> Vec<Seen> {
         let policy = self.0.rights.policy();
         let mut sessions = lock(&self.0.sessions).open(policy.now_ms);
@@ -362,7 +364,7 @@ impl SignIn {
         sessions
     }
 
-    /// Ends a session on this node. On the others a record ends it.
+    /// Ends a session on this node. On other nodes it is ended by a replicated record.
     pub fn end(&self, session: SessionId) {
         lock(&self.0.sessions).end(session);
     }
@@ -375,8 +377,8 @@ impl SignIn {
         SignedIn { ticket: ticket.signed(self.0.node.key()), ends_ms: ticket.times.ends_ms() }
     }
 
-    /// Tells of failed attempts: of the first at once, of more of the same kind as a count. A name that
-    /// nobody has is not told, since people type passwords into the wrong field.
+    /// Emits an event for a failed sign-in: the first one immediately, repeats as a count. An
+    /// unknown name is not included, because people type passwords into the name field.
     fn tell_failure(&self, account: Option<&Account>, source: Option<Source>, why: &str) {
         let name = account.map_or("an unknown name", |account| &account.name.shown);
         if let Some(repeated) = self.0.failures.come((name.to_owned(), source)) {

@@ -1,4 +1,4 @@
-//! The requests about an account (RFC 8555, section 7.3).
+//! ACME account requests (RFC 8555, section 7.3).
 
 use data_encoding::BASE64URL_NOPAD;
 use ring::hmac;
@@ -7,17 +7,18 @@ use serde_json::{Value, json};
 use super::key::jws;
 use super::{AccountKey, AcmeError, Client};
 
-/// Binds a new account to one that the CA knows by other means.
+/// External account binding (EAB) credentials, which tie a new ACME account to an existing account
+/// at the CA.
 pub struct Binding {
     id: String,
     key: hmac::Key,
 }
 
 impl Binding {
-    /// Reads a key in base64 or base64url.
+    /// Parses an EAB key in base64 or base64url.
     ///
     /// # Errors
-    /// It is in neither.
+    /// If the key is in neither encoding.
     pub fn new(id: &str, key: &str) -> Result<Self, String> {
         let key = key.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
         let key = BASE64URL_NOPAD.decode(key.as_bytes());
@@ -27,7 +28,8 @@ impl Binding {
 }
 
 impl Client {
-    /// Registers the key and agrees to the terms. Answers with the URL of the account, also if it existed before.
+    /// Registers the key and agrees to the terms of service. Returns the account URL, also if the
+    /// account already existed.
     pub async fn register(
         &mut self,
         contact: &[String],
@@ -43,7 +45,7 @@ impl Client {
         self.post(&url, &payload).await?.location()
     }
 
-    /// The URL of the account that has this key now.
+    /// Looks up the URL of the account that currently has this key.
     pub async fn find_account(&mut self) -> Result<Option<String>, AcmeError> {
         let url = self.directory.new_account.clone();
         match self.post(&url, &json!({"onlyReturnExisting": true})).await {
@@ -52,15 +54,15 @@ impl Client {
         }
     }
 
-    /// Gives the account other mail addresses.
+    /// Replaces the account's contact email addresses.
     pub async fn set_contact(&mut self, contact: &[String]) -> Result<(), AcmeError> {
         self.update(&json!({"contact": mailto(contact)})).await
     }
 
-    /// Closes the account for good.
+    /// Deactivates the account permanently.
     pub async fn deactivate(&mut self) -> Result<(), AcmeError> {
         match self.update(&json!({"status": "deactivated"})).await {
-            // The reply to an earlier request was lost.
+            // An earlier request succeeded, but its reply was lost.
             Err(error) if error.is("unauthorized") && error.to_string().contains("deactivated") => {
                 Ok(())
             }
@@ -68,7 +70,7 @@ impl Client {
         }
     }
 
-    /// Gives the account another key.
+    /// Rolls the account over to a new key.
     pub async fn change_key(&mut self, new: &AccountKey) -> Result<(), AcmeError> {
         let url = self.directory.key_change.clone().unwrap_or_default();
         let payload = json!({"account": self.account, "oldKey": self.key.jwk()});

@@ -1,4 +1,4 @@
-//! Requests to one CA: its directory, its nonces, and the bounds of every wait.
+//! The HTTP layer of the ACME client: directory, nonces, retries and timeouts.
 
 use std::time::{Duration, SystemTime};
 
@@ -13,16 +13,16 @@ use tokio::time::timeout;
 use super::{AccountKey, AcmeError};
 use crate::outside::Session;
 
-/// How long one answer may take.
+/// Timeout for one response.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
-/// How often a request is sent at most while the CA rejects its nonce.
+/// Maximum number of attempts for a request whose nonce the CA rejects.
 const NONCES_MAX: usize = 20;
 
-/// The longest `Retry-After` that counts. No limit of a known CA takes longer to allow one more order.
+/// Upper bound for `Retry-After`. No known CA's rate limit takes longer to allow another order.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(48 * 3600);
 
-/// What a CA offers (RFC 8555, section 7.1.1).
+/// The ACME directory object (RFC 8555, section 7.1.1).
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Directory {
@@ -30,44 +30,44 @@ pub struct Directory {
     pub(super) new_account: String,
     pub(super) new_order: String,
     pub(super) revoke_cert: String,
-    /// Where an account gets another key.
+    /// URL for account key rollover.
     pub key_change: Option<String>,
-    /// Where it tells when to renew.
+    /// Base URL for renewal information.
     pub renewal_info: Option<String>,
-    /// What it says of itself.
+    /// Metadata about the CA.
     #[serde(default)]
     pub meta: Meta,
 }
 
-/// What a CA says of itself.
+/// The metadata in an ACME directory.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Meta {
-    /// The URL of its terms.
+    /// URL of the terms of service.
     pub terms_of_service: Option<String>,
-    /// Its names in CAA records.
+    /// The CA's domain names for CAA records.
     pub caa_identities: Vec<String>,
     /// Whether a new account needs an external account binding.
     pub external_account_required: bool,
 }
 
-/// A conversation with a CA. Each of its requests fails with an [`AcmeError`].
+/// A session with a CA. Every request can fail with an [`AcmeError`].
 pub struct Client {
-    /// What the CA offers.
+    /// The CA's directory.
     pub directory: Directory,
-    /// The key that signs.
+    /// The key that signs requests.
     pub key: AccountKey,
-    /// The URL of its account.
+    /// The URL of the key's account.
     pub account: Option<String>,
     session: Session,
     nonce: Option<String>,
 }
 
-/// An answer that tells a success.
+/// A successful response.
 pub(super) struct Reply(pub(super) Response<Bytes>);
 
 impl Client {
-    /// Reads the directory at this URL.
+    /// Creates a client by fetching the directory at `url`.
     pub async fn open(session: Session, url: &str, key: AccountKey) -> Result<Self, AcmeError> {
         let directory = Directory::default();
         let mut client = Self { directory, key, account: None, session, nonce: None };
@@ -75,8 +75,8 @@ impl Client {
         Ok(client)
     }
 
-    /// Sends a signed request. It is repeated where the nonce is rejected, and once where no answer comes: the CA may
-    /// have closed the connection just then.
+    /// Sends a signed request. Retries if the nonce is rejected, and once if there is no response,
+    /// because the CA may have just closed the connection.
     pub(super) async fn post(&mut self, url: &str, payload: &Value) -> Result<Reply, AcmeError> {
         let mut was_unanswered = false;
         for _ in 1..NONCES_MAX {
@@ -126,7 +126,8 @@ impl Client {
 }
 
 impl Reply {
-    /// The error quotes nothing of the body: the server may be no CA.
+    /// Parses the body as JSON. The error does not quote the body, because the server may not be a
+    /// CA.
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, AcmeError> {
         serde_json::from_slice(self.0.body()).map_err(|_| not_acme())
     }

@@ -1,4 +1,4 @@
-//! Why a CA did not do what it was asked for.
+//! Errors of ACME requests.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,37 +6,37 @@ use std::time::Duration;
 use hyper::StatusCode;
 use serde::Deserialize;
 
-/// What the types of ACME's problems begin with.
+/// Prefix of ACME problem types.
 const PROBLEMS: &str = "urn:ietf:params:acme:error:";
 
-/// How long a CA is left alone that has had too many requests, and names no time.
+/// Delay after a 429 response that has no `Retry-After`.
 const PAUSE_USUAL: Duration = Duration::from_secs(60);
 
-/// Why a request to a CA failed.
+/// An error from a request to a CA.
 #[derive(Debug, thiserror::Error)]
 pub enum AcmeError {
-    /// No usable answer came. The CA may have done it all the same.
+    /// No usable response arrived. The CA may still have executed the request.
     #[error("no answer from the CA: {0}")]
     Unanswered(String),
-    /// The CA answered with an error.
+    /// The CA returned an error.
     #[error("the CA answers {status}{}", .problem.iter().map(|it| format!(": {it}")).collect::<String>())]
     Refused {
-        /// The status of the answer.
+        /// The HTTP status.
         status: StatusCode,
-        /// The CA's own words, unless a proxy answered in its place.
+        /// The CA's problem document. Missing if a proxy responded instead.
         problem: Option<Problem>,
-        /// For how long it wants to be left alone.
+        /// The `Retry-After` delay.
         retry_after: Option<Duration>,
     },
 }
 
 impl AcmeError {
-    /// Whether it is the problem of this name (RFC 8555, section 6.7).
+    /// Returns whether this is the ACME problem with this name (RFC 8555, section 6.7).
     pub fn is(&self, name: &str) -> bool {
         matches!(self, Self::Refused { problem: Some(problem), .. } if problem.name() == name)
     }
 
-    /// Whether the same request may succeed later.
+    /// Returns whether the same request may succeed later.
     pub fn is_passing(&self) -> bool {
         match self {
             Self::Refused { status, problem: Some(_), .. } => {
@@ -48,14 +48,14 @@ impl AcmeError {
         }
     }
 
-    /// The pause that the CA asks for, also where it only says "too many requests".
+    /// Returns the delay that the CA requests, or a default for a 429 response without one.
     pub fn pause(&self) -> Option<Duration> {
         let is_too_many =
             matches!(self, Self::Refused { status: StatusCode::TOO_MANY_REQUESTS, .. });
         self.retry_after().filter(|_| self.is_passing()).or(is_too_many.then_some(PAUSE_USUAL))
     }
 
-    /// For how long the CA wants to be left alone.
+    /// Returns the `Retry-After` delay.
     pub fn retry_after(&self) -> Option<Duration> {
         let Self::Refused { retry_after, .. } = self else { return None };
         *retry_after

@@ -1,4 +1,4 @@
-//! The key of an account, and the requests that it signs (JWS, RFC 7515, with ES256).
+//! ACME account keys and request signing (JWS, RFC 7515, with ES256).
 
 use data_encoding::BASE64URL_NOPAD;
 use ring::rand::SystemRandom;
@@ -8,15 +8,15 @@ use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-/// The key of an account.
+/// The private key of an ACME account.
 #[derive(Debug)]
 pub struct AccountKey(EcdsaKeyPair);
 
 impl AccountKey {
-    /// Reads a P-256 key in PKCS #8 and PEM.
+    /// Parses a PEM-encoded PKCS #8 P-256 key.
     ///
     /// # Errors
-    /// It is something else.
+    /// If the input is anything else.
     pub fn read(pem: &str) -> Result<Self, String> {
         let der = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).ok();
         let pair = der.and_then(|der| {
@@ -26,19 +26,20 @@ impl AccountKey {
             .ok_or_else(|| "the account key is no P-256 key in PKCS #8 and PEM".to_owned())
     }
 
-    /// The thumbprint of its public half (RFC 7638).
+    /// Returns the JWK thumbprint of the public key (RFC 7638).
     pub fn thumbprint(&self) -> String {
         BASE64URL_NOPAD.encode(&Sha256::digest(self.jwk().to_string()))
     }
 
-    /// Its public half, with the members in the order that the thumbprint needs.
+    /// Returns the public key as a JWK, with its members in the order that the thumbprint requires.
     pub(super) fn jwk(&self) -> Value {
         let (x, y) = self.0.public_key().as_ref()[1..].split_at(32);
         let (x, y) = (BASE64URL_NOPAD.encode(x), BASE64URL_NOPAD.encode(y));
         json!({"crv": "P-256", "kty": "EC", "x": x, "y": y})
     }
 
-    /// Signs a payload. The header names the account, or else the key itself.
+    /// Signs a payload. The header carries the account URL if there is one, otherwise the public
+    /// key.
     pub(super) fn sign(&self, mut header: Value, account: Option<&str>, payload: &Value) -> Value {
         header["alg"] = "ES256".into();
         match account {
@@ -51,7 +52,7 @@ impl AccountKey {
     }
 }
 
-/// A signed message. The payload `null` stands for the empty one of a POST-as-GET.
+/// Builds a JWS. A `null` payload stands for the empty payload of a POST-as-GET.
 pub(super) fn jws<S: AsRef<[u8]>>(
     header: &Value,
     payload: &Value,

@@ -1,8 +1,8 @@
-//! The client side of ACME (RFC 8555), with renewal information (RFC 9773).
+//! An ACME client (RFC 8555) with renewal information (RFC 9773).
 //!
-//! It decides nothing and keeps nothing: the caller brings every key. That is why it is not the crate
-//! `instant-acme`, which makes the key itself for a rollover and for external account binding, so that a lost reply
-//! loses the account.
+//! It has no policy and stores nothing: the caller supplies every key. The `instant-acme` crate is
+//! not used because it generates the key itself for a rollover and for external account binding, so
+//! a lost reply would lose the account.
 
 mod accounts;
 mod client;

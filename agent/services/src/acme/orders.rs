@@ -1,4 +1,4 @@
-//! The requests about a certificate (RFC 8555, sections 7.4 to 7.6, and RFC 9773).
+//! ACME requests for orders and certificates (RFC 8555, sections 7.4 to 7.6, and RFC 9773).
 
 use std::net::IpAddr;
 use std::ops::Range;
@@ -15,41 +15,41 @@ use tokio::time::{Instant, sleep};
 use super::client::not_acme;
 use super::{AcmeError, Client, Problem};
 
-/// The wait between two looks at an order, unless the CA names one.
+/// Backoff between polls of an order, unless the CA specifies a longer delay.
 const POLL: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(3));
 
-/// For how long the CA may work on one step. A later attempt resumes the order.
+/// Timeout for the CA to complete one step. A later attempt resumes the order.
 const WORK_MAX: Duration = Duration::from_secs(180);
 
-/// How many authorizations an order may have.
+/// Maximum number of authorizations in an order.
 const AUTHORIZATIONS_MAX: usize = 128;
 
-/// How an order, an authorization or a challenge stands.
+/// The status of an order, authorization or challenge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
-    /// It waits for us.
+    /// Waiting for the client.
     Pending,
     /// All names are validated.
     Ready,
-    /// The CA works on it.
+    /// The CA is processing it.
     Processing,
-    /// It has succeeded.
+    /// Succeeded.
     Valid,
-    /// It has failed or ended.
+    /// Failed or ended.
     #[serde(other)]
     Invalid,
 }
 
-/// An order, as the CA tells it.
+/// An ACME order object.
 #[derive(Debug, Deserialize)]
 pub struct Order {
-    /// Its URL.
+    /// The order's URL.
     #[serde(skip)]
     pub url: String,
-    /// How it stands.
+    /// The order's status.
     pub status: Status,
-    /// Why it failed.
+    /// The reason why the order failed.
     pub error: Option<Problem>,
     authorizations: Vec<String>,
     finalize: String,
@@ -58,12 +58,12 @@ pub struct Order {
     retry_after: Option<Duration>,
 }
 
-/// The CA's question about one name.
+/// An ACME authorization for one identifier.
 #[derive(Debug, Deserialize)]
 pub struct Authorization {
-    /// How it stands.
+    /// The authorization's status.
     pub status: Status,
-    /// The ways to answer it.
+    /// The challenges that can satisfy it.
     #[serde(default)]
     pub challenges: Vec<Offer>,
     identifier: Value,
@@ -74,32 +74,32 @@ pub struct Authorization {
 /// A challenge that the CA offers.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Offer {
-    /// Its type, such as `http-01`.
+    /// The challenge type, such as `http-01`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Its token.
+    /// The challenge token.
     #[serde(default)]
     pub token: String,
-    /// Why it failed.
+    /// The reason why the challenge failed.
     pub error: Option<Problem>,
     status: Status,
     url: String,
 }
 
 impl Authorization {
-    /// The DNS name or IP address that is validated.
+    /// Returns the DNS name or IP address that is validated.
     pub fn host(&self) -> &str {
         self.identifier["value"].as_str().unwrap_or_default().trim_start_matches("*.")
     }
 
-    /// The name as it was ordered.
+    /// Returns the name as ordered, including any wildcard prefix.
     pub fn name(&self) -> String {
         format!("{}{}", if self.wildcard { "*." } else { "" }, self.host())
     }
 }
 
 impl Client {
-    /// Opens an order. Where the CA does not take `replaces`, it orders without.
+    /// Creates an order. If the CA rejects `replaces`, retries without it.
     pub async fn new_order(
         &mut self,
         names: &[String],
@@ -124,13 +124,13 @@ impl Client {
         Ok(Order { url: reply.location()?, ..reply.json()? })
     }
 
-    /// Reads an order.
+    /// Fetches an order.
     pub async fn order(&mut self, url: &str) -> Result<Order, AcmeError> {
         let reply = self.post(url, &Value::Null).await?;
         Ok(Order { url: url.to_owned(), retry_after: reply.retry_after(), ..reply.json()? })
     }
 
-    /// Reads an order again and again while it has this status.
+    /// Polls an order while it has this status.
     pub async fn wait_while(
         &mut self,
         mut order: Order,
@@ -149,7 +149,7 @@ impl Client {
         Ok(order)
     }
 
-    /// Reads the authorizations of an order.
+    /// Fetches the authorizations of an order.
     pub async fn authorizations(&mut self, order: &Order) -> Result<Vec<Authorization>, AcmeError> {
         let mut all = Vec::new();
         for url in order.authorizations.iter().take(AUTHORIZATIONS_MAX) {
@@ -158,19 +158,19 @@ impl Client {
         Ok(all)
     }
 
-    /// Asks the CA to validate a challenge, unless it was asked before.
+    /// Asks the CA to validate a challenge, unless that was already requested.
     pub async fn accept(&mut self, offer: &Offer) -> Result<(), AcmeError> {
         if offer.status != Status::Pending {
             return Ok(());
         }
         match self.post(&offer.url, &json!({})).await {
-            // Some CAs answer so when they are asked twice. The order tells the outcome.
+            // Some CAs return this for a repeated request. The order's status gives the outcome.
             Err(error) if error.is("malformed") => Ok(()),
             reply => reply.map(drop),
         }
     }
 
-    /// Sends the certificate request, in DER. Another node may have been first with the same order.
+    /// Submits the CSR, in DER. Another node may already have finalized the same order.
     pub async fn finalize(&mut self, order: Order, csr: &[u8]) -> Result<Order, AcmeError> {
         match self.post(&order.finalize, &json!({"csr": BASE64URL_NOPAD.encode(csr)})).await {
             Ok(reply) => {
@@ -181,7 +181,7 @@ impl Client {
         }
     }
 
-    /// Reads the chain of a valid order, in PEM.
+    /// Downloads the PEM certificate chain of a valid order.
     pub async fn chain(&mut self, order: &Order) -> Result<String, AcmeError> {
         let reply =
             self.post(order.certificate.as_ref().ok_or_else(not_acme)?, &Value::Null).await?;
@@ -197,8 +197,8 @@ impl Client {
         }
     }
 
-    /// When the CA wants a certificate renewed, in milliseconds since 1970, and when to ask again. `None` where the CA
-    /// does not tell that.
+    /// Fetches the CA's suggested renewal window, in Unix milliseconds, and the delay until the
+    /// next check. Returns `None` if the CA provides none.
     pub async fn window(
         &mut self,
         id: &str,

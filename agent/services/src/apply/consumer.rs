@@ -1,4 +1,5 @@
-//! One consumer: it is given what changes, not too often, and again where that fails.
+//! A consumer applies part of the settings to the host. Changes are debounced, and failures are
+//! retried with backoff.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -24,11 +25,11 @@ use super::standing::{Description, Standing};
 use super::storage::{self, PROBE_EVERY, STORAGES, SWEEP};
 use super::template::Template;
 
-/// Below this path stand the hooks, and below this one the templates.
+/// Path prefix of hook documents.
 pub(super) const HOOKS: &str = "hooks/";
 pub(super) const TEMPLATES: &str = "templates/";
 
-/// How long a consumer that failed waits until it is given the same again.
+/// Backoff before a failed consumer is retried.
 const AGAIN: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 
 /// What a consumer does.
@@ -37,16 +38,16 @@ enum Kind {
     Hook(Hook),
     Template(Template),
     Section(Followed),
-    /// It sets up one storage, unless the server has refused the password for this reason.
+    /// Sets up one storage. Holds the error if the server has rejected the password.
     Storage(OnceLock<String>),
-    /// It unmounts the storages that are gone.
+    /// Unmounts storages that were removed.
     Sweep,
-    /// It sends the metrics of this node to a server.
+    /// Sends this node's metrics to a server.
     Metrics(metrics::Schedule),
 }
 
 impl Kind {
-    /// What the consumer of this path does.
+    /// Determines the kind of consumer from its path and fields.
     fn of(path: &Path, fields: &Fields) -> Result<Self, Arc<str>> {
         let value = || Value::Object(fields.clone().into_iter().collect());
         if let Some(followed) =
@@ -66,7 +67,7 @@ impl Kind {
         }
     }
 
-    /// After how long it works again though nothing has changed.
+    /// Returns the interval at which the consumer runs even without a change.
     fn period(&self) -> Option<Duration> {
         match self {
             Self::Storage(_) => Some(PROBE_EVERY),
@@ -87,40 +88,40 @@ impl Kind {
     }
 }
 
-/// How often a consumer is given something.
+/// The debounce settings of a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Pace {
-    /// So long nothing may change before.
+    /// Time without changes that must pass before a run.
     quiet: Duration,
-    /// After this time it is given something though the changes go on.
+    /// Maximum delay of a run while changes continue.
     longest: Duration,
-    /// Nodes wait up to this time more, each as it happens.
+    /// Maximum random extra delay, which spreads the runs of different nodes.
     splay: Duration,
 }
 
-/// A consumer.
+/// A hook, template, section, storage or metrics target on this node, with its status.
 #[derive(Debug)]
 pub(super) struct Consumer {
     path: Path,
     pub(super) description: Description,
     kind: Result<Kind, Arc<str>>,
     pace: Pace,
-    /// Whether anything has changed since it was given something.
+    /// Whether anything has changed since the last run.
     due: AtomicBool,
     rung: Notify,
     standing: Mutex<Standing>,
 }
 
 impl Consumer {
-    /// The consumer that a document describes. It takes the place of one that may have failed, and counts as that
-    /// until it has done something itself.
+    /// Creates the consumer that a document describes. If the consumer that it replaces had failed,
+    /// it keeps that status until its own first run.
     pub(super) fn new(path: Path, description: Description, before: Option<Standing>) -> Self {
         let fields = &description.fields;
         let kind = match &description.refused {
             Some(why) => Err(why.as_str().into()),
             None => Kind::of(&path, fields),
         };
-        // These run commands, which a burst of changes must not run many times.
+        // These run commands, so a burst of changes must be debounced.
         let gathers = matches!(kind, Ok(Kind::Hook(_) | Kind::Template(_) | Kind::Section(_)));
         let seconds =
             |name: &str| fields.get(name).and_then(Value::as_u64).map(Duration::from_secs);
@@ -147,10 +148,10 @@ impl Consumer {
         }
     }
 
-    /// Tells it what has changed.
+    /// Notifies the consumer of changed documents.
     pub(super) fn tell(&self, changed: &Due) {
         let concerns = changed.paths.iter().any(|path| self.heeds(path));
-        // An approval leaves the description as it is, and may end a failure.
+        // An approval does not change the description, but may resolve a failure.
         let retries =
             changed.paths.contains(&self.path) && matches!(self.stands(), Standing::Failed(_));
         if !concerns && !retries && !changed.all {
@@ -164,7 +165,7 @@ impl Consumer {
         self.rung.notify_one();
     }
 
-    /// Whether it is given a document.
+    /// Returns whether the consumer watches the document at `path`.
     pub(super) fn heeds(&self, path: &Path) -> bool {
         match &self.kind {
             Ok(Kind::Hook(hook)) => hook.heeds(path),
@@ -175,7 +176,7 @@ impl Consumer {
         }
     }
 
-    /// Where it brings the settings: a command, a file, a folder or a server.
+    /// Returns the consumer's destination: a command, file, directory or server.
     pub(super) fn place(&self) -> String {
         let field = |name| {
             self.description.fields.get(name).and_then(Value::as_str).unwrap_or_default().to_owned()
@@ -190,18 +191,19 @@ impl Consumer {
         }
     }
 
-    /// Up to which stamp it knows a document, after it has taken all up to `latest`.
+    /// Returns the stamp up to which the document at `path` is applied, given that the last run
+    /// covered everything up to `latest`.
     pub(super) fn knows(&self, path: &Path, latest: Option<Stamp>) -> Option<Stamp> {
         let describes = *path == self.path && self.description.stamp.is_some();
         if describes { self.description.stamp } else { latest }
     }
 
-    /// How it stands.
+    /// Returns the current status.
     pub(super) fn stands(&self) -> Standing {
         self.standing().clone()
     }
 
-    /// Gives it what changes, for as long as it is there.
+    /// Applies changes in a loop until the task is aborted.
     pub(super) async fn keep(&self, ground: &Ground) {
         let Ok(kind) = &self.kind else { return };
         let mut failures = 0;
@@ -224,7 +226,7 @@ impl Consumer {
                 Err(why) => {
                     self.due.store(true, Relaxed);
                     self.stand(Standing::Failed(why.into()), ground);
-                    // What changes meanwhile may mend it.
+                    // Retry early on a change, which may fix the failure.
                     match timeout(AGAIN.wait(failures).min(period), self.rung.notified()).await {
                         Ok(()) => failures = 0,
                         Err(_) => failures += 1,
@@ -240,7 +242,7 @@ impl Consumer {
         }
     }
 
-    /// Waits until the changes are over for now. Only what is new is spread over the nodes.
+    /// Waits until the changes pause. The random splay applies only to new changes, not to retries.
     async fn gather(&self, is_new: bool) {
         let latest = Instant::now() + self.pace.longest;
         while Instant::now() < latest {
@@ -255,7 +257,7 @@ impl Consumer {
         }
     }
 
-    /// One that failed, or is off, counts as that until it has done what it was given.
+    /// Updates the status. A failed or disabled consumer keeps that status while it runs.
     fn stand(&self, new: Standing, ground: &Ground) {
         let mut standing = self.standing();
         let stays = matches!(

@@ -1,5 +1,5 @@
-//! The consumers of this node: the hooks, templates, storages and targets of metrics that are for it, and the
-//! sections that its host follows by itself.
+//! Supervises this node's consumers: the hooks, templates, storages and metrics targets that apply
+//! to it, and the sections that are applied to its host automatically.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,43 +32,44 @@ use super::section;
 use super::standing::{Description, Standing};
 use super::storage::{self, STORAGES, STORAGES_MAX};
 
-/// For how long changes gather, so that many that come at once are one.
+/// Time for which changes are coalesced into one batch.
 const GATHER: Duration = Duration::from_millis(10);
 
-/// How often all consumers are looked at: somebody may have changed a file by hand.
+/// Interval between full reconciliations, which repair files that were edited manually.
 const LOOK_EVERY: Duration = Duration::from_secs(600);
 
-/// How many consumers a node has at most: whoever may write settings could make it run any number.
+/// Maximum number of consumers per node. Otherwise any user who can write settings could start an
+/// unbounded number.
 const CONSUMERS_MAX: usize = 256;
 
-/// The sections whose documents describe consumers, beside the storages.
+/// The sections whose documents describe consumers, in addition to storages.
 const DESCRIBING: [&str; 3] = [HOOKS, metrics::SECTION, TEMPLATES];
 
-/// How many consumers that fail a message names.
+/// Maximum number of failed consumers named in a message.
 const NAMED_MAX: usize = 5;
 
-/// How many consumers stand in each way.
+/// The number of consumers in each status.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ConsumerCounts {
-    /// Those that have taken all that is set.
+    /// Consumers that are up to date.
     pub current: usize,
-    /// Those that are about to be given something, or are at work.
+    /// Consumers that are pending or running.
     pub due: usize,
-    /// Those that fail.
+    /// Consumers that have failed.
     pub failed: usize,
 }
 
-/// The consumers. Cheap to clone; clones share them.
+/// The set of running consumers. Cheap to clone; clones share state.
 #[derive(Debug, Clone)]
 pub(super) struct Consumers {
     records: Records,
     mirror: Option<Mirror>,
-    /// The units that get secrets from this node.
+    /// The systemd units that get credentials from this node.
     pub(super) units: Units,
     running: Arc<Mutex<BTreeMap<Path, Running>>>,
 }
 
-/// A consumer at work, until all clones are dropped.
+/// A consumer and its task, which is aborted when the last clone is dropped.
 #[derive(Debug, Clone)]
 struct Running {
     consumer: Arc<Consumer>,
@@ -85,13 +86,13 @@ impl Running {
 }
 
 impl Consumers {
-    /// The consumers of a node, which keeps in a folder what they have taken.
+    /// Creates an empty set that stores its checkpoints in `folder`.
     pub(super) fn new(folder: &File, mirror: Option<Mirror>) -> Self {
         let records = Records::new(folder.to_owned());
         Self { records, mirror, units: Units::default(), running: Arc::default() }
     }
 
-    /// Those that are given a document, or are described by it.
+    /// Returns the consumers that watch the document at `path` or are described by it.
     pub(super) fn of(&self, path: &Path) -> Vec<(Path, Arc<Consumer>)> {
         let running = self.running();
         let concerned =
@@ -99,7 +100,7 @@ impl Consumers {
         concerned.map(|(own, running)| (own.clone(), running.consumer.clone())).collect()
     }
 
-    /// How many there are.
+    /// Counts the consumers by status.
     pub(super) fn counts(&self) -> ConsumerCounts {
         let mut counts =
             ConsumerCounts { failed: self.units.awaited().len(), ..ConsumerCounts::default() };
@@ -114,17 +115,18 @@ impl Consumers {
         counts
     }
 
-    /// Ends all of them.
+    /// Stops all consumers.
     pub(super) fn clear(&self) {
         self.running().clear();
     }
 
-    /// Follows the settings of one Data Center, until its end. `routes` is told where those of notifications may
-    /// have changed.
+    /// Follows the settings of one cluster until the membership ends. Signals `routes` when the
+    /// notification routes may have changed.
     pub(super) async fn follow(&self, node: &Node, courier: Courier, routes: &Notify) {
         let membership = courier.membership.clone();
         let (feed, mut views) = (node.changes(), membership.replica.views());
-        // Every node runs this, so it takes many changes at once, and no task hands them over one by one.
+        // This runs on every node, so it reads changes in batches instead of having a task forward
+        // them one by one.
         let (mut grown, mut taken) = (feed.grown(), feed.count());
         let ground = Arc::new(Ground {
             membership: membership.clone(),
@@ -176,14 +178,15 @@ impl Consumers {
         }
     }
 
-    /// Starts the consumers that are described now, and ends those that are not, or not so any more. `None` where
-    /// the replica stops.
+    /// Starts newly described consumers, and stops or replaces those whose description is gone or
+    /// has changed. Returns `None` if the replica has stopped.
     async fn renew(&self, ground: &Arc<Ground>) -> Option<()> {
         let (roster, me) = (ground.membership.roster(), ground.membership.me);
         let described = move |replica: &Replica| {
             let documents = DESCRIBING.into_iter().flat_map(|below| replica.documents(below));
             let own = documents.filter_map(|(path, document)| {
-                // A document that does not fit its section may be an older one, and somebody's own.
+                // A document that does not match its section's schema may be an older custom
+                // document.
                 let fields =
                     for_node(path, document, &roster, &me).filter(|own| !own.is_empty())?;
                 let description = Description { stamp: document.stamp(), fields, refused: None };
@@ -215,7 +218,8 @@ impl Consumers {
         Some(())
     }
 
-    /// Tells which consumers fail, and each that did not fail `before` as an event. Answers with all that fail.
+    /// Updates the notice about failed consumers, and emits an event for those not in `before`.
+    /// Returns all failed consumers.
     fn tell_failures(&self, node: &Node, before: &BTreeSet<String>) -> BTreeSet<String> {
         let running = self.running();
         let failing =
@@ -236,7 +240,7 @@ impl Consumers {
     }
 }
 
-/// What a person should know and do, if any consumer fails.
+/// Returns the notice message and hint if any consumer has failed.
 fn trouble(failing: &BTreeSet<String>) -> Option<(String, String)> {
     let first = failing.first()?;
     let named = Vec::from_iter(failing.iter().take(NAMED_MAX).cloned()).join(", ");
@@ -248,7 +252,7 @@ fn trouble(failing: &BTreeSet<String>) -> Option<(String, String)> {
     Some((message, format!("`peerage settings status {first}` tells why; the agent tries again")))
 }
 
-/// Says which of the consumers cannot be used beside the others.
+/// Marks as refused the consumers that conflict with another or exceed the limit.
 fn refuse(described: &mut BTreeMap<Path, Description>) {
     let mut files = BTreeMap::new();
     for (nth, (path, description)) in described.iter_mut().enumerate() {
@@ -271,9 +275,10 @@ fn refuse(described: &mut BTreeMap<Path, Description>) {
     }
 }
 
-/// Whether all consumers are to look again though no document tells so.
+/// Returns whether the views changed in a way that requires all consumers to run again, without a
+/// document change.
 fn changes_consumers(now: &Views, before: &Views) -> bool {
-    // After this node has returned, all views are new, and documents may be gone that no change names.
+    // After a full resync all views are new, and documents may have disappeared without a change.
     let are_all_new =
         !Arc::ptr_eq(&now.roster, &before.roster) && !Arc::ptr_eq(&now.access, &before.access);
     let (mut now, mut before) = (now.roster.current(), before.roster.current());
@@ -281,9 +286,9 @@ fn changes_consumers(now: &Views, before: &Views) -> bool {
     are_all_new || !are_same || before.next().is_some()
 }
 
-/// Files may name members, and give their addresses and host keys.
+/// Compares the member fields that generated files can contain: id, name, addresses and host key.
 fn is_same_in_files(now: &Member, before: &Member) -> bool {
     let told = |member: &Member| (member.id, member.name.clone(), member.places(), member.host_key);
-    // Rosters share the members that have not changed.
+    // Rosters share unchanged members.
     ptr::eq(now, before) || told(now) == told(before)
 }

@@ -1,4 +1,4 @@
-//! Brings notifications and metrics to the target that a document describes.
+//! Delivers notifications and metrics to the target that a document describes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +17,13 @@ use tokio::time::timeout;
 use super::due::opened;
 use crate::outside::{Outside, compose};
 
-/// The listed command that takes mail for targets of the type `sendmail`.
+/// Name of the allowlisted command that sends mail for `sendmail` targets.
 const SENDMAIL: &str = "sendmail";
 
-/// Reads the metrics of this node.
+/// A callback that collects this node's metrics.
 pub type Meter = Arc<dyn Fn() -> BoxFuture<'static, Result<Report, String>> + Send + Sync>;
 
-/// The ways to the targets of one Data Center. Cheap to clone.
+/// Sends notifications and metrics to the targets of one cluster. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Courier {
     pub(super) membership: Arc<Membership>,
@@ -32,16 +32,16 @@ pub(super) struct Courier {
     pub(super) meter: Meter,
 }
 
-/// What became of some letters.
+/// The result of delivering a batch of messages.
 pub(super) struct Delivery {
-    /// The events that the target has taken.
+    /// The events that the target accepted.
     pub(super) sent: Vec<EventId>,
-    /// Why it has not taken all.
+    /// The error, if not all were accepted.
     pub(super) failure: Option<String>,
 }
 
 impl Courier {
-    /// Sends the metrics of this node as they are now.
+    /// Sends this node's current metrics.
     pub(super) async fn report(&self, to: &Path) -> Result<(), String> {
         let target: metrics::Target = opened(&self.membership, to).await?;
         let (payload, host) = (target.payload(&(self.meter)().await?), &target.server);
@@ -57,7 +57,7 @@ impl Courier {
         .await
     }
 
-    /// Sends letters: as one mail, or each as a request.
+    /// Delivers messages, either as one email or as one HTTP request each.
     pub(super) async fn deliver(&self, to: &Path, letters: &[Letter]) -> Delivery {
         let mut sent = Vec::new();
         let failure = within(TestTarget::PATIENCE, self.send(to, letters, &mut sent)).await.err();
@@ -87,7 +87,7 @@ impl Courier {
         Ok(())
     }
 
-    /// A letter that the server refuses does not hold up those behind it.
+    /// Sends one request per message. A rejected message does not block the later ones.
     async fn each(
         &self,
         letters: &[Letter],

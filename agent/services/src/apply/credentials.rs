@@ -1,5 +1,6 @@
-//! Secrets for the units of this host. A unit says `LoadCredential=NAME:SOCKET`, and systemd asks on this socket
-//! before it starts the unit (systemd.exec(5)). So the secret lies in no file that stays.
+//! Serves secrets to this host's systemd units. A unit declares `LoadCredential=NAME:SOCKET`, and
+//! systemd connects to this socket before it starts the unit (systemd.exec(5)). The secret is
+//! therefore never stored in a persistent file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -24,25 +25,26 @@ use tracing::{info, warn};
 use super::due::read;
 use super::sheet::Sheet;
 
-/// Below this path stand the secrets for units.
+/// Path prefix of credential documents.
 const CREDENTIALS: &str = "credentials/";
 
-/// How often the agent looks again while a unit waits for its secret.
+/// Polling interval while a unit waits for its secret.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// How long the agent waits where it cannot take a connection.
+/// Delay after a failed `accept`.
 const REST: Duration = Duration::from_secs(1);
 
-/// Of how many units the agent remembers what they got. Transient units have ever new names.
+/// Maximum number of tracked units. Transient units keep getting new names.
 const UNITS_MAX: usize = 1024;
 
-/// The units that asked since the agent started: the stamp of the secret that each got, or why it waits. Cheap to
-/// clone; clones share them.
+/// The units that requested a credential since the agent started, each with the stamp of the secret
+/// that it got or the reason why it waits. Cheap to clone; clones share state.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Units(watch::Sender<BTreeMap<Asked, Result<Stamp, String>>>);
 
 impl Units {
-    /// The units that asked for a document, which has this stamp now.
+    /// Returns the status of the units that requested the document at `path`, whose current stamp
+    /// is `stamp`.
     pub(super) fn uses(&self, path: &Path, stamp: Option<Stamp>) -> Vec<Use> {
         let used = |(asked, got): (&Asked, &Result<Stamp, String>)| Use {
             by: "systemd".to_owned(),
@@ -62,7 +64,7 @@ impl Units {
             .collect()
     }
 
-    /// The paths of the secrets for which units wait.
+    /// Returns the paths of the secrets that units are waiting for.
     pub(super) fn awaited(&self) -> Vec<String> {
         self.0
             .borrow()
@@ -72,7 +74,7 @@ impl Units {
             .collect()
     }
 
-    /// Tells when any of this changes.
+    /// Returns a watch that fires when any unit's status changes.
     pub(super) fn changes(&self) -> watch::Receiver<impl Send + Sync + use<>> {
         self.0.subscribe()
     }
@@ -87,14 +89,14 @@ impl Units {
     }
 }
 
-/// What systemd asks for.
+/// A credential request from systemd.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Asked {
     unit: String,
     name: String,
 }
 
-/// Answers systemd on this socket for as long as the agent runs.
+/// Serves credential requests on `socket` for as long as the agent runs.
 pub(super) async fn serve(socket: PathBuf, node: Arc<Node>, units: Units) {
     let listener = loop {
         match bind(&socket) {
@@ -123,8 +125,8 @@ fn bind(socket: &File) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Gives a unit its secret as soon as this node has it. systemd takes no answer for an empty secret, so until then
-/// the unit waits, and fails to start after its own bound.
+/// Sends a unit its secret as soon as this node has it. systemd would treat a closed connection as
+/// an empty secret, so the connection stays open until then, or until the unit's own start timeout.
 async fn answer(mut stream: UnixStream, node: Arc<Node>, units: Units) {
     let own = rustix::process::geteuid().as_raw();
     let is_root = stream.peer_cred().is_ok_and(|peer| [0, own].contains(&peer.uid()));
@@ -150,7 +152,8 @@ async fn answer(mut stream: UnixStream, node: Arc<Node>, units: Units) {
             }
         }
         sleep(LOOK_EVERY).await;
-        // systemd says at once that it will say nothing, so only what it can read tells whether it is there.
+        // systemd shuts down its write side immediately, so only our write side shows whether it is
+        // still connected.
         if stream.ready(Interest::WRITABLE).await.is_ok_and(|ready| ready.is_write_closed()) {
             return units.0.send_modify(|units| drop(units.remove(&asked)));
         }
@@ -158,13 +161,13 @@ async fn answer(mut stream: UnixStream, node: Arc<Node>, units: Units) {
 }
 
 impl Asked {
-    /// What the address of the caller says, which systemd binds for that.
+    /// Parses the request from the peer's socket address, in which systemd encodes it.
     fn of(stream: &UnixStream) -> Option<Self> {
         let address = SocketAddrUnix::try_from(getpeername(stream).ok()??).ok()?;
         Self::read(std::str::from_utf8(address.abstract_name()?).ok()?)
     }
 
-    /// Reads `RANDOM/unit/UNIT/NAME`.
+    /// Parses `RANDOM/unit/UNIT/NAME`.
     fn read(address: &str) -> Option<Self> {
         let mut parts = address.split('/').skip(1);
         let (kind, unit, name) = (parts.next()?, parts.next()?, parts.next()?);
@@ -176,7 +179,8 @@ impl Asked {
         format!("{CREDENTIALS}{}", self.name)
     }
 
-    /// The secret with the stamp of its document, or why the unit does not get it now.
+    /// Returns the secret and the stamp of its document, or the reason why the unit cannot have it
+    /// now.
     async fn look_up(&self, node: &Node) -> Result<(String, Stamp), String> {
         let membership = node.membership().ok_or("this node is in no Data Center")?;
         let path = Path::setting(&self.path()).map_err(|error| error.to_string())?;

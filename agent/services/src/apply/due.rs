@@ -1,4 +1,4 @@
-//! What is to be looked at next, and the look at the settings.
+//! The work queue of changed documents, and helpers for reading settings from the replica.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -15,16 +15,16 @@ use tokio::time::sleep;
 
 use super::sheet::Sheet;
 
-/// How many documents are looked at in one go: meanwhile the agent does nothing else.
+/// Maximum number of documents read in one query. The agent does nothing else during a query.
 pub(super) const BATCH_MAX: usize = 16;
 
-/// How long a look waits where the disk did not take a write of this node.
+/// Delay before a read is retried after a failed local disk write.
 pub(super) const LOOK_AGAIN: Duration = Duration::from_secs(10);
 
-/// What is to be looked at next.
+/// The set of documents that need to be reconciled.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Due {
-    /// Whether all documents are: some changes may have been missed.
+    /// Whether all documents need it, because changes may have been missed.
     pub(super) all: bool,
     pub(super) paths: BTreeSet<Path>,
 }
@@ -37,12 +37,12 @@ impl Due {
         }
     }
 
-    /// Takes all changes after the count `at`, as [`Feed::catch_up`].
+    /// Adds all changes after position `at`, like [`Feed::catch_up`].
     pub(super) fn catch_up(&mut self, feed: &Feed<SignedChange>, at: &mut u64) {
         self.all |= !feed.catch_up(at, |change| self.paths.extend([document_of(change)]));
     }
 
-    /// Whether a document may have changed whose path begins with the name of this section.
+    /// Returns whether any document in `section` may have changed.
     pub(super) fn touches(&self, section: &str) -> bool {
         let mut from = self.paths.range::<str, _>((Bound::Included(section), Bound::Unbounded));
         self.all || from.next().is_some_and(|path| path.begins_with(section))
@@ -58,8 +58,8 @@ fn document_of(change: &SignedChange) -> Path {
     approval::approved_by(change).unwrap_or_else(|| change.path.clone())
 }
 
-/// Looks at the replica, also where the disk did not take a write of this node just now; `None` where the
-/// replica stops.
+/// Runs a query on the replica, retrying after disk errors. Returns `None` if the replica has
+/// stopped.
 pub(super) async fn read<T: Send + 'static>(
     membership: &Membership,
     query: impl Fn(&Replica) -> T + Clone + Send + 'static,
@@ -73,7 +73,7 @@ pub(super) async fn read<T: Send + 'static>(
     }
 }
 
-/// A document as a type of the rules, with its secrets open.
+/// Reads a document with its secrets decrypted, and deserializes it.
 pub(super) async fn opened<T: DeserializeOwned>(
     membership: &Membership,
     path: &Path,

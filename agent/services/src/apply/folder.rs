@@ -1,7 +1,7 @@
-//! The folder of the mirror: below it stands each document as files, in folders as its path has parts.
+//! The mirror directory: each document is stored as files, in subdirectories that follow its path.
 //!
-//! A file is replaced as a whole, so no program reads a half of it. Names that begin with `@` are no paths of
-//! settings, so nothing of the folder itself can be in the way of a document.
+//! Files are replaced atomically, so no program reads a partial file. The directory's own entries
+//! begin with `@`, which no settings path does, so they cannot collide with a document.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -15,50 +15,52 @@ use peerage_crdt as replica;
 use super::readers::Readers;
 use super::sheet::{Fields, Sheet, json, toml};
 
-/// The file that tells that a folder is a mirror.
+/// The marker file that identifies a directory as a mirror.
 const MARK: &str = "@README";
 
 const MARK_TEXT: &str = "The agent of peerage writes the settings of the Data Center here, and removes what is \
                          no document any more. Do not change these files: `peerage settings set` changes the \
                          settings on all nodes.\n";
 
-/// Where a file is written before it takes its place.
+/// Temporary name of a file before it is renamed into place.
 const NEW: &str = "@new";
 
-/// The folder of the documents that have secrets, which only root may read.
+/// Subdirectory for documents with their secrets, readable only by root.
 const SECRETS: &str = "@secrets";
 
-/// The forms of the files, which are also their endings.
+/// The file formats, by extension.
 const FORMS: [(&str, Form); 2] = [("json", json), ("toml", toml)];
 
-/// How a form says fields.
+/// A serializer for one file format.
 type Form = fn(&Fields) -> Vec<u8>;
 
-/// How many blocks, and how many files, are left to others where the mirror lies: the whole host needs `/run`.
-/// Of a small file system it is an eighth.
+/// Number of blocks, and of inodes, that the mirror leaves free, because the whole host needs
+/// `/run`. On a small file system the reserve is one eighth.
 const SPARE: u64 = 1 << 16;
 
-/// A folder whose documents only some users may read shows nobody else their names.
+/// Directory modes: listable by all, traversable only, and private. A directory with restricted
+/// documents is traversable only, which hides their names.
 const LISTED: u32 = 0o755;
 const PASSED: u32 = 0o711;
 const SHUT: u32 = 0o700;
 
-/// A folder that is a mirror, and nothing else.
+/// A directory used exclusively by the mirror.
 #[derive(Debug)]
 pub(super) struct Folder {
     root: PathBuf,
     with_secrets: bool,
-    /// The documents that not all users may read.
+    /// The documents that are not world-readable.
     closed: BTreeSet<replica::Path>,
-    /// How many of them lie below each folder: while there are any, not all users may list it.
+    /// The number of restricted documents below each directory. A directory with any is not
+    /// world-listable.
     passed: BTreeMap<PathBuf, usize>,
 }
 
 impl Folder {
-    /// Takes a folder for the mirror, and makes it where it is missing.
+    /// Claims a directory for the mirror, creating it if necessary.
     ///
     /// # Errors
-    /// It cannot be made, holds other files, or other users may write in it.
+    /// If it cannot be created, contains other files, or is writable by other users.
     pub(super) fn claim(root: &Path, with_secrets: bool) -> io::Result<Self> {
         for folder in root.ancestors().collect::<Vec<_>>().into_iter().rev() {
             make(folder, LISTED)?;
@@ -94,16 +96,16 @@ impl Folder {
         Ok(Self { root: root.to_owned(), with_secrets, closed, passed })
     }
 
-    /// Whether nobody has taken it away.
+    /// Returns whether the directory and its marker still exist.
     pub(super) fn is_there(&self) -> bool {
         self.root.join(MARK).exists()
     }
 
-    /// Takes the files of a document away from those who may not read it any more. It writes no file, so it
-    /// also works where a new one has no room.
+    /// Revokes access to a document's files from users who may no longer read it. Writes no file,
+    /// so it also works on a full disk.
     ///
     /// # Errors
-    /// What could not be changed stays as it was.
+    /// If a mode cannot be changed; that file is left as it was.
     pub(super) fn close(&mut self, path: &replica::Path, readers: Readers) -> io::Result<()> {
         self.note(path, readers != Readers::All)?;
         for (ending, _) in FORMS {
@@ -120,11 +122,11 @@ impl Folder {
         Ok(())
     }
 
-    /// Makes the files of a document say this; `None` removes them. Before that, [`close`](Self::close) has
-    /// kept its name from those who may not see it.
+    /// Writes a document's files, or removes them if `sheet` is `None`. Call [`close`](Self::close)
+    /// first to hide its name from users who may not see it.
     ///
     /// # Errors
-    /// What is not written stays as it was.
+    /// If a file cannot be written; that file is left as it was.
     pub(super) fn put(
         &mut self,
         path: &replica::Path,
@@ -155,10 +157,10 @@ impl Folder {
         Ok(())
     }
 
-    /// Removes the files of all documents but these.
+    /// Removes the files of all documents that are not in `known`.
     ///
     /// # Errors
-    /// A folder cannot be read, or a file cannot be removed.
+    /// If a directory cannot be read, or a file cannot be removed.
     pub(super) fn sweep(&mut self, known: &BTreeSet<replica::Path>) -> io::Result<()> {
         let is_gone = |path: &&replica::Path| !known.contains(*path);
         let gone: Vec<_> = self.closed.iter().filter(is_gone).cloned().collect();
@@ -172,7 +174,7 @@ impl Folder {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                     entries => entries?,
                 };
-                // It may be as an earlier run of the agent left it.
+                // The mode may be left over from an earlier run of the agent.
                 if below == self.root {
                     self.set_mode(&folder)?;
                 }
@@ -186,7 +188,7 @@ impl Folder {
                         folders.push(file);
                         continue;
                     }
-                    // Somebody else's file is not for the mirror to remove.
+                    // Leave files that the mirror did not write.
                     if FORMS.iter().all(|(ending, _)| file.extension() != Some(OsStr::new(ending)))
                     {
                         continue;
@@ -202,8 +204,8 @@ impl Folder {
         Ok(())
     }
 
-    /// Takes note of whether not all users may read a document. The folders above one that is closed can be
-    /// passed through by all, and listed by none but the agent's user and root.
+    /// Records whether a document is restricted. The directories above a restricted document can be
+    /// traversed by everyone, but listed only by the agent's user and root.
     fn note(&mut self, path: &replica::Path, is_closed: bool) -> io::Result<()> {
         let is_new =
             if is_closed { self.closed.insert(path.clone()) } else { self.closed.remove(path) };
@@ -223,7 +225,7 @@ impl Folder {
 
     fn set_mode(&self, folder: &Path) -> io::Result<()> {
         match fs::set_permissions(folder, Permissions::from_mode(self.mode_of(folder))) {
-            // `write` makes it, as it is to be.
+            // `write` will create it with the correct mode.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             done => done,
         }
@@ -258,7 +260,7 @@ impl Folder {
         }
         let new = self.root.join(NEW);
         remove_file(&new)?;
-        // It may hold secrets, so that nobody else may read it before it is as it should be.
+        // Create the file private, because it may hold secrets. Its final mode is set afterwards.
         let mut written = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
         written.write_all(text)?;
         if let Readers::Group(group) = readers
@@ -276,25 +278,25 @@ impl Folder {
     }
 }
 
-/// Makes a folder of this mode where it is missing. It makes no folder above it: the mirror's own folder
-/// must not come back without its [`MARK`], or the mirror would take it for somebody else's.
+/// Creates a directory with this mode if it is missing. Does not create parents: if the mirror's
+/// root came back without its [`MARK`], it would be treated as a foreign directory.
 fn make(folder: &Path, mode: u32) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
     }
     match fs::create_dir(folder) {
-        // Another process has just made it.
+        // Another process has just created it.
         Err(_) if folder.is_dir() => return Ok(()),
         made => made?,
     }
     fs::set_permissions(folder, Permissions::from_mode(mode))
 }
 
-/// Removes a file, and the folders above it that are empty then.
+/// Removes a file and any parent directories that become empty.
 fn remove(below: &Path, file: &Path) -> io::Result<()> {
     remove_file(file)?;
     for folder in file.ancestors().skip(1).take_while(|folder| *folder != below) {
-        // Another document stands in it, or it is not there.
+        // The directory holds another document, or does not exist.
         if fs::remove_dir(folder).is_err() {
             break;
         }
@@ -305,7 +307,7 @@ fn remove(below: &Path, file: &Path) -> io::Result<()> {
 fn remove_file(file: &Path) -> io::Result<()> {
     use io::ErrorKind::{InvalidFilename, IsADirectory, NotADirectory, NotFound};
     match fs::remove_file(file) {
-        // A folder of other documents may stand there, and no file has a name that is too long.
+        // The path may be a directory of other documents, or too long to exist.
         Err(error)
             if matches!(
                 error.kind(),

@@ -1,4 +1,4 @@
-//! What all consumers of a Data Center's settings stand on.
+//! The context shared by all consumers of one cluster's settings.
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ pub(super) struct Ground {
     pub(super) courier: Courier,
     pub(super) records: Records,
     pub(super) mirror: Option<Mirror>,
-    /// Templates are rendered one at a time, since each may take much memory.
+    /// Serializes template rendering, because each render may use a lot of memory.
     pub(super) rendering: Mutex<()>,
-    /// Told when a consumer stands another way.
+    /// Signalled when a consumer's status changes.
     pub(super) changed: Notify,
 }

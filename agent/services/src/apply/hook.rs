@@ -1,4 +1,4 @@
-//! Hooks: commands that are told which settings have changed.
+//! Hooks: commands that receive the paths of changed settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,16 +9,16 @@ use serde::{Deserialize, Serialize};
 use super::due::read;
 use super::ground::Ground;
 
-/// How many documents a command is told of in one run. Their paths must fit into a request.
+/// Maximum number of document paths passed to one run of a command. They must fit into one request.
 const TOLD_MAX: usize = 10_000;
 
-/// How many documents are looked at in one go. That takes little for each.
+/// Number of documents read per replica query. Each is cheap to read.
 const LOOKED_AT: usize = 256;
 
-/// Documents with their tags and stamps.
+/// The tag and stamp of each document, by path.
 type There = BTreeMap<String, (String, Option<Stamp>)>;
 
-/// A hook, as its document says it.
+/// The fields of a hook document.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(super) struct Said {
     run: String,
@@ -26,16 +26,16 @@ pub(super) struct Said {
     paths: Vec<String>,
 }
 
-/// A hook at work.
+/// A configured hook.
 #[derive(Debug, Clone)]
 pub(super) struct Hook {
-    /// The name of a command that root lists on the node.
+    /// The name of a command in the node's allowlist.
     run: String,
-    /// The documents that it is told of, with all below them; all documents where none is named.
+    /// The watched paths, each including everything below it. Empty means all documents.
     paths: Vec<Path>,
 }
 
-/// What the command was told of: each document with its tag, which changes with what the document says.
+/// A hook's checkpoint: the content tag of each document as last passed to the command.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Told {
     command: String,
@@ -48,39 +48,41 @@ impl Hook {
         Self { run: said.run, paths: paths.collect() }
     }
 
-    /// Whether it is told of a document.
+    /// Returns whether the hook watches the document at `path`.
     pub(super) fn heeds(&self, path: &Path) -> bool {
         let is_named = || self.paths.iter().any(|named| path.is_at_or_below(named));
         !path.is_reserved() && (self.paths.is_empty() || is_named())
     }
 
-    /// What it runs.
+    /// Returns the name of the command.
     pub(super) fn place(&self) -> &str {
         &self.run
     }
 
-    /// Tells its command what has changed since it was told last, and answers with the latest stamp that it knows.
+    /// Runs the command with the paths that changed since its last run. Returns the latest stamp
+    /// that it covers.
     pub(super) async fn give(&self, me: &Path, ground: &Ground) -> Result<Option<Stamp>, String> {
         let (there, latest) = self.look(ground).await?;
         let mut told: Told = ground.records.of(me).await.unwrap_or_default();
         if told.command != self.run {
             told = Told { command: self.run.clone(), ..Told::default() };
         }
-        // It may have followed more documents before.
+        // The hook may have watched more documents before.
         told.tags.retain(|path, _| Path::setting(path).is_ok_and(|path| self.heeds(&path)));
         let is_new = |path: &&String| there.get(*path).map(|(tag, _)| tag) != told.tags.get(*path);
         let changed: BTreeSet<String> =
             there.keys().chain(told.tags.keys()).filter(is_new).cloned().collect();
         for part in Vec::from_iter(changed).chunks(TOLD_MAX) {
             if let Some(mirror) = &ground.mirror {
-                // The command finds in the files what it is told of.
+                // Wait for the mirror, so that the command finds the changes in its files.
                 let stamp = |path: &String| {
                     let stamp = there.get(path).and_then(|(_, stamp)| *stamp);
                     Some((Path::setting(path).ok()?, stamp))
                 };
                 mirror.reach(&part.iter().filter_map(stamp).collect()).await;
             }
-            // A run that fails may have taken a new document all the same: then it must hear of its removal.
+            // A failed run may still have processed a new document, and must then be notified of
+            // its removal.
             if part.iter().any(|path| !told.tags.contains_key(path)) {
                 told.tags.extend(part.iter().map(|path| (path.clone(), String::new())));
                 ground.records.keep(me, &told).await;
@@ -99,8 +101,8 @@ impl Hook {
         Ok(latest)
     }
 
-    /// The documents that it is told of, each with its tag and its stamp, and the latest stamp of all, also of those
-    /// that are gone. It reads some at a time, since the agent does nothing else meanwhile.
+    /// Returns the watched documents with their tags and stamps, and the latest stamp including
+    /// removed documents. Reads in batches, because the agent does nothing else during a query.
     async fn look(&self, ground: &Ground) -> Result<(There, Option<Stamp>), String> {
         let hook = self.clone();
         let named = move |replica: &Replica| {

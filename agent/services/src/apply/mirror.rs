@@ -1,4 +1,5 @@
-//! The mirror: a folder of this host in which each document stands as files, for programs that ask nobody.
+//! The mirror: a local directory that holds every document as files, for programs that do not use
+//! the API.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -25,32 +26,32 @@ use super::readers::Readers;
 use super::sheet::Sheet;
 use crate::access::Rights;
 
-/// For how long changes gather, so that many that come at once are one for whoever watches a file.
+/// Time for which changes are coalesced, so that a file watcher sees a burst as one change.
 const GATHER: Duration = Duration::from_millis(10);
 
-/// From when on people are told that the disk does not answer.
+/// Time after which a notice reports that the disk does not respond.
 const SLOW: Duration = Duration::from_secs(30);
 
-/// How long others wait for files at most.
+/// Maximum time that callers wait for the files to be updated.
 const REACH_MAX: Duration = Duration::from_secs(10);
 
-/// What the mirror shows of one document.
+/// The mirror's status for one document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Shown {
-    /// Its file, without the ending that tells the form.
+    /// The path of its files, without the format extension.
     pub(super) file: PathBuf,
-    /// The stamp of the document as the files say it; `None` where there are none.
+    /// The stamp of the mirrored version, or `None` if there are no files.
     pub(super) stamp: Option<Stamp>,
-    /// Why the files do not say what this node holds.
+    /// The reason why the files are out of date.
     pub(super) why: Option<String>,
 }
 
-/// How many documents the mirror shows.
+/// The number of mirrored documents in each status.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Those whose files say what this node holds.
+    /// Documents whose files are up to date.
     pub current: usize,
-    /// Those whose files do not.
+    /// Documents whose files could not be updated.
     pub failed: usize,
 }
 
@@ -58,20 +59,20 @@ pub struct Counts {
 #[derive(Debug, Clone)]
 pub(super) struct Mirror {
     place: Arc<MirrorConfig>,
-    /// Once it is claimed. It is held for as long as the disk takes, and only where nobody waits for that.
+    /// The directory, once claimed. The lock is held during disk I/O, and only on blocking threads.
     folder: Arc<Mutex<Option<Folder>>>,
     standing: Arc<Mutex<Standing>>,
-    /// Told each time after the files were brought up to date.
+    /// Signalled after each pass that updates the files.
     rounds: watch::Sender<()>,
 }
 
-/// What the files say.
+/// The status of all mirrored files.
 #[derive(Debug, Default)]
 struct Standing {
     shown: BTreeMap<Path, Stamp>,
-    /// Why the files of some documents do not say what this node holds.
+    /// The error for each document whose files are out of date.
     failed: BTreeMap<Path, Arc<str>>,
-    /// Why files are left of documents that are gone.
+    /// The error that prevented the removal of deleted documents' files.
     unswept: Option<Arc<str>>,
 }
 
@@ -90,17 +91,17 @@ impl Standing {
     }
 }
 
-/// What became of the files of a document: the stamp that they say, or why they are as they were.
+/// The result of updating a document's files: their stamp, or the error.
 type Outcome = Result<Option<Stamp>, Arc<str>>;
 
 impl Mirror {
-    /// The mirror at this place. It shows nothing until it is [kept](Self::keep).
+    /// Creates a mirror. It writes nothing until it is [run](Self::keep).
     pub(super) fn new(place: MirrorConfig) -> Self {
         let (rounds, _) = watch::channel(());
         Self { place: Arc::new(place), folder: Arc::default(), standing: Arc::default(), rounds }
     }
 
-    /// What it shows of a document.
+    /// Returns the status of one document.
     pub(super) fn shown(&self, path: &Path) -> Shown {
         let standing = self.standing();
         let (stamp, why) = (standing.shown.get(path), standing.failed.get(path));
@@ -111,8 +112,8 @@ impl Mirror {
         }
     }
 
-    /// Waits until the files say these documents as they were at these stamps, or later; `None` is one that is
-    /// gone. It does not wait long for a disk that does not answer, and not for files that cannot be written.
+    /// Waits until the files have reached at least these stamps; `None` means that the document is
+    /// removed. The wait has a timeout, and skips files that cannot be written.
     pub(super) async fn reach(&self, wanted: &BTreeMap<Path, Option<Stamp>>) {
         let mut rounds = self.rounds.subscribe();
         let is_reached = || {
@@ -127,7 +128,7 @@ impl Mirror {
         let _ = timeout(REACH_MAX, reaching).await;
     }
 
-    /// How many documents it shows.
+    /// Counts the mirrored documents by status.
     pub(super) fn counts(&self) -> Counts {
         let standing = self.standing();
         let is_current = |path: &&Path| !standing.failed.contains_key(*path);
@@ -135,8 +136,8 @@ impl Mirror {
         Counts { current, failed: standing.failed.len() }
     }
 
-    /// Keeps the folder as the settings are. A node that leaves its Data Center keeps the last files until it
-    /// is in another one: its programs may need them.
+    /// Keeps the directory in sync with the settings. A node that leaves its cluster keeps the last
+    /// files until it joins another, because its programs may need them.
     pub(super) async fn keep(self, node: Arc<Node>, rights: Rights) {
         let mut memberships = node.memberships();
         loop {
@@ -154,7 +155,7 @@ impl Mirror {
         }
     }
 
-    /// Follows the settings of one Data Center, until its end.
+    /// Follows the settings of one cluster until the membership ends.
     async fn follow(&self, node: &Node, rights: &Rights, membership: &Membership) {
         let (feed, mut views) = (node.changes(), membership.replica.views());
         let Ok(mut changes) = feed.follow(Some(&feed.latest()), true) else { return };
@@ -202,8 +203,8 @@ impl Mirror {
         }
     }
 
-    /// Writes what is due. Answers with whether all files have to be written once more, since somebody took
-    /// the folder away; `None` where the replica stops.
+    /// Writes the files of the changed documents. Returns whether everything must be rewritten
+    /// because the directory was removed, or `None` if the replica has stopped.
     async fn catch_up(&self, due: Due, rights: &Rights, membership: &Membership) -> Option<bool> {
         let Due { all, mut paths } = due;
         let mut known = None;
@@ -232,7 +233,7 @@ impl Mirror {
             };
             let outcomes = match self.with_folder(put).await {
                 Ok((outcomes, was_made)) => {
-                    // A folder that is made at the start of a look at all documents lacks nothing.
+                    // A directory created at the start of a full pass will be complete.
                     is_new |= was_made && (nth > 0 || !all);
                     outcomes
                 }
@@ -242,7 +243,7 @@ impl Mirror {
             outcomes.into_iter().for_each(|(path, outcome)| standing.take(path, outcome));
         }
         if paths.is_empty() && !all {
-            // Nobody has looked yet whether the folder is still there.
+            // Nothing has checked yet whether the directory still exists.
             is_new |= self.with_folder(|_| Ok(())).await.map_or(true, |((), was_made)| was_made);
         }
         if let Some(known) = known {
@@ -251,7 +252,8 @@ impl Mirror {
                 standing.shown.retain(|path, _| known.contains(path));
                 standing.failed.retain(|path, _| known.contains(path));
             }
-            // After the new files are there, so that no folder is opened for a moment that is to be closed.
+            // Sweep after writing, so that a directory that must stay restricted is never briefly
+            // listable.
             let swept = self.with_folder(move |folder| folder.sweep(&known)).await;
             is_new |= matches!(swept, Ok((_, true)));
             self.standing().unswept = swept.err();
@@ -259,8 +261,8 @@ impl Mirror {
         Some(is_new)
     }
 
-    /// Does something with the folder where the agent's own thread does not wait for the disk. Answers also
-    /// with whether the folder was claimed for that.
+    /// Runs `work` on the directory on a blocking thread. Also returns whether the directory had to
+    /// be claimed first.
     async fn with_folder<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Folder) -> io::Result<T> + Send + 'static,
@@ -281,8 +283,8 @@ impl Mirror {
         }
     }
 
-    /// What a person should know, if anything does not hold. It names no document: it is told to people who
-    /// may not read all of them.
+    /// Returns the notice state if anything has failed. It names no document, because its readers
+    /// may not have access to all of them.
     fn trouble(&self) -> Option<State> {
         let standing = self.standing();
         let why = standing.failed.values().next().or(standing.unswept.as_ref())?;
@@ -303,8 +305,8 @@ impl Mirror {
     }
 }
 
-/// Makes the files of a document say what holds. First it takes them away from those who may not read them any
-/// more, whatever comes after that.
+/// Updates the files of a document. Access is revoked first, so that it takes effect even if the
+/// rest fails.
 fn put(
     folder: &mut Folder,
     path: &Path,
@@ -319,24 +321,24 @@ fn put(
     Ok(sheet.map(|sheet| sheet.stamp))
 }
 
-/// Who may do what in this Data Center, also while the node leaves it.
+/// Returns this cluster's access policy, even while the node is leaving.
 fn policy(rights: &Rights, membership: &Membership) -> Policy {
     let Views { roster, access, .. } = membership.replica.views().borrow().clone();
     Policy { roster, access, ..rights.policy() }
 }
 
-/// Whether files may change though no document does: other names of nodes, or other rights of the users of
-/// this host.
+/// Returns whether files may change without a document change: node names or the permissions of
+/// local users have changed.
 fn changes_files(now: &Policy, before: &Policy) -> bool {
     let has_new_roster = !Arc::ptr_eq(&now.roster, &before.roster);
-    // After this node has returned, all views are new, and documents may be gone that no change names.
+    // After a full resync all views are new, and documents may have disappeared without a change.
     (has_new_roster && !Arc::ptr_eq(&now.access, &before.access))
         || now.host != before.host
         || deciding(now) != deciding(before)
         || (has_new_roster && names(now) != names(before))
 }
 
-/// What decides on the rights of the users of hosts.
+/// Returns the parts of the policy that determine local users' permissions.
 fn deciding(policy: &Policy) -> (Vec<Option<GrantId>>, Vec<Grantee>, Vec<&OwnRole>) {
     let access = &policy.access;
     let is_local = |grant: &&Grant| matches!(grant.to, Grantee::Local(..));

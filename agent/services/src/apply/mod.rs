@@ -1,8 +1,9 @@
-//! The settings where the programs of this host find them.
+//! Applies the settings to this host and its programs.
 //!
-//! What is used here follows the state of the settings, not single changes: whatever was missed, while the
-//! agent was down or a disk was full, is made good by the next look. What cannot be done is tried again, the
-//! last that was good stays until then, and [`Programs::uses`] tells of each document what holds here, and why.
+//! This is level-triggered reconciliation: it follows the current state of the settings, not
+//! individual changes, so anything missed while the agent was down or a disk was full is caught up
+//! by the next pass. Failed work is retried, and the last good result stays in place until then.
+//! [`Programs::uses`] reports each document's apply status on this host.
 
 mod consumer;
 mod consumers;
@@ -53,30 +54,30 @@ pub use self::mirror::Counts;
 pub use self::notifier::NotifyCounts;
 pub use self::rendering::{RENDER, render_here};
 
-/// The folder in the agent's data folder that tells what each consumer has taken.
+/// Subdirectory of the data directory for the consumers' checkpoints.
 const RECORDS: &str = "consumers";
 
-/// The folder there with the notifications that wait for their targets.
+/// Subdirectory of the data directory for queued notifications.
 const OUTBOXES: &str = "notifications";
 
-/// All that brings the settings to programs of this host. Cheap to clone; clones share it.
+/// All services that apply settings to this host's programs. Cheap to clone; clones share state.
 #[derive(Clone)]
 pub struct Programs {
-    /// The folder of files; `None` where it is turned off.
+    /// The mirror directory, or `None` if it is disabled.
     mirror: Option<Mirror>,
     consumers: Consumers,
-    /// The socket on which systemd gets secrets for units; `None` where it gets none.
+    /// The socket on which systemd fetches credentials for units, or `None` if it is disabled.
     credentials: Option<PathBuf>,
     hands: Hands,
     outboxes: Records,
     notifications: watch::Sender<Shown>,
-    /// The ways to the targets, while the node is in a Data Center.
+    /// The sender for notifications and metrics, while the node is in a cluster.
     courier: watch::Sender<Option<Courier>>,
 }
 
 impl Programs {
-    /// What the configuration and the settings ask for, with these hands and this folder of the agent's data.
-    /// Nothing is done until it is [kept](Self::keep).
+    /// Creates the services from the configuration, the helper client and the data directory.
+    /// Nothing runs until they are [started](Self::keep).
     pub fn new(
         mirror: Option<MirrorConfig>,
         credentials: Option<PathBuf>,
@@ -90,7 +91,8 @@ impl Programs {
         Self { mirror, consumers, credentials, hands, outboxes, notifications, courier }
     }
 
-    /// Brings the settings to the programs from now on. `dispatches` is what members say of notifications.
+    /// Spawns the tasks that apply the settings. `dispatches` carries other members' messages about
+    /// notifications.
     pub fn keep(
         &self,
         node: &Arc<Node>,
@@ -107,7 +109,7 @@ impl Programs {
         tokio::spawn(self.clone().follow(node.clone(), meter, dispatches));
     }
 
-    /// Runs the consumers and the notifications, in each Data Center that the node is in.
+    /// Runs the consumers and the notifier for each cluster that the node is in.
     async fn follow(self, node: Arc<Node>, meter: Meter, mut dispatches: mpsc::Receiver<Message>) {
         let (mut memberships, outside, mut from) = (node.memberships(), Outside::default(), None);
         loop {
@@ -135,7 +137,7 @@ impl Programs {
                 changed = memberships.changed() => changed,
             };
             self.consumers.clear();
-            // One Data Center is not told what happened before this node was in it.
+            // A cluster is not notified of events from before this node joined it.
             from = Some(node.happenings().latest());
             if changed.is_err() {
                 return;
@@ -143,10 +145,10 @@ impl Programs {
         }
     }
 
-    /// Sends the metrics, or a notification that names who asked for it, to a target now.
+    /// Immediately sends the metrics, or a test notification that names `who`, to a target.
     ///
     /// # Errors
-    /// Why the target did not take it, in words.
+    /// A message that says why delivery failed.
     pub async fn test(&self, target: &Path, who: &str, at_ms: u64) -> Result<(), String> {
         let courier = self.courier.borrow().clone().ok_or("this node is in no Data Center")?;
         if target.begins_with(metrics::SECTION) {
@@ -167,10 +169,10 @@ impl Programs {
         courier.deliver(target, &[letter]).await.failure.map_or(Ok(()), Err)
     }
 
-    /// What gives a document to programs. This node holds it with this stamp; it does not exist where it was
-    /// removed.
+    /// Returns the apply status of a document for everything that uses it. `stamp` is the
+    /// document's stamp on this node, and `exists` is false if it was removed.
     pub fn uses(&self, path: &Path, stamp: Option<Stamp>, exists: bool) -> Vec<Use> {
-        // A document that is gone, and whose files are gone, too, is used by nobody.
+        // A removed document whose files are also gone has no users.
         let shown = self.mirror.as_ref().map(|mirror| mirror.shown(path));
         let shown = shown.filter(|shown| exists || shown.stamp.is_some()).map(|shown| Use {
             by: "mirror".to_owned(),
@@ -198,17 +200,17 @@ impl Programs {
             .collect()
     }
 
-    /// How many documents stand in the folder of files; `None` where it is turned off.
+    /// Returns the document counts of the mirror directory, or `None` if it is disabled.
     pub fn mirror_counts(&self) -> Option<Counts> {
         self.mirror.as_ref().map(Mirror::counts)
     }
 
-    /// How the notifications of this node stand.
+    /// Returns this node's notification counts.
     pub fn notify_counts(&self) -> NotifyCounts {
         self.notifications.borrow().counts
     }
 
-    /// How the consumers of this node stand.
+    /// Returns this node's consumer counts by status.
     pub fn consumer_counts(&self) -> ConsumerCounts {
         self.consumers.counts()
     }

@@ -1,5 +1,5 @@
-//! The task that brings the events of this node to the targets of notifications, together with the other members.
-//! The rules are `peerage_model::notify`.
+//! The task that delivers this node's events to notification targets, in coordination with the
+//! other members. The logic is in `peerage_model::notify`.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -31,54 +31,55 @@ use super::due::read;
 use super::records::Records;
 use super::routes::{Route, Routes, name_of, names};
 
-/// How much is read of one member, in pieces of [`PIECE_BYTES`]. A witness repeats an offer that was dropped.
+/// Per-member rate limit for incoming messages, in units of [`PIECE_BYTES`]. The node that observed
+/// an event repeats an offer that was dropped.
 const PIECES: Allowance = Allowance { per_second: 64.0, burst: 512.0 };
 const PIECE_BYTES: usize = 4096;
 
-/// How often what waits is written to the disk at most.
+/// Minimum interval between writes of the queued notifications to disk.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 
-/// For how long a failure is shown when nothing waits here any more.
+/// Time for which a failure stays visible after the queue has become empty.
 const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(300);
 
-/// How many notifications stand in each way on this node.
+/// Notification counters of this node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NotifyCounts {
-    /// Those that this node has seen and a target has not got yet.
+    /// Notifications observed on this node that a target has not received yet.
     pub waiting: usize,
-    /// Those that this node has sent.
+    /// Notifications that this node has sent.
     pub sent: u64,
-    /// Those that this node gave up, since they were too many or too old.
+    /// Notifications that this node dropped because there were too many or they were too old.
     pub given_up: u64,
 }
 
-/// What the task shows to the api.
+/// The status that the task publishes to the API.
 #[derive(Debug, Default)]
 pub(super) struct Shown {
     pub(super) uses: BTreeMap<Path, Use>,
     pub(super) counts: NotifyCounts,
 }
 
-/// One target on this node.
+/// The queue and status of one target on this node.
 struct Lane {
     outbox: Outbox,
-    /// Why this node's last attempt failed, unless any node has got through since.
+    /// The error of this node's last attempt, unless any node has succeeded since.
     failure: Option<String>,
     /// When that attempt ended.
     tried: Duration,
-    /// The events that the disk holds as waiting.
+    /// The queued events that are saved on disk.
     saved: Vec<EventId>,
 }
 
 impl Lane {
-    /// When its failure is not shown any more, though nobody gets through.
+    /// Returns when the failure expires even without a successful delivery.
     fn failure_ends(&self) -> Option<Duration> {
         (self.failure.is_some() && self.outbox.waiting().is_empty())
             .then(|| self.tried + FAILURE_SHOWN_FOR)
     }
 }
 
-/// The state of the task, for one Data Center.
+/// The state of the task for one cluster.
 pub(super) struct Notifier {
     node: Arc<Node>,
     courier: Courier,
@@ -86,7 +87,7 @@ pub(super) struct Notifier {
     shown: watch::Sender<Shown>,
     routes: Arc<Routes>,
     lanes: BTreeMap<Path, Lane>,
-    /// The events of this node; they are followed only while there is a matcher.
+    /// This node's event stream. Subscribed only while there is a matcher.
     events: Option<mpsc::Receiver<Next<Happening>>>,
     witness: Witness,
     deliveries: JoinSet<(Path, Delivery)>,
@@ -118,8 +119,8 @@ impl Notifier {
         }
     }
 
-    /// Runs until the replica stops. It begins with the events after `from`, or with all of this run of the agent.
-    /// `changed` tells that the routes may have changed.
+    /// Runs until the replica stops. Starts with the events after `from`, or with all events since
+    /// the agent started. `changed` signals that the routes may have changed.
     pub(super) async fn run(
         mut self,
         from: Option<String>,
@@ -149,7 +150,7 @@ impl Notifier {
         }
     }
 
-    /// Reads the routes, and what waited for their targets when the agent ended.
+    /// Reloads the routes, and restores the saved queue of each new target.
     async fn renew(&mut self, from: Option<String>) -> Option<()> {
         let membership = &self.courier.membership;
         let roster = membership.roster();
@@ -194,19 +195,20 @@ impl Notifier {
             return;
         };
         if let ("alive", Some(Ok(back))) = (*kind, data["id"].as_str().map(str::parse)) {
-            // It catches up now, and would tell again what happened while it was away.
+            // The member is catching up, and would otherwise send duplicates of what happened while
+            // it was offline.
             for (target, lane) in &self.lanes {
                 self.tell_sent([back], target, lane.outbox.sent_here());
             }
         }
-        // Patterns come from the settings, and may take long.
+        // The patterns come from the settings, so matching may be slow.
         let (routes, one) = (self.routes.clone(), seen.clone());
         let targets = spawn_blocking(move || routes.of(&one)).await.unwrap_or_default();
         for (target, lane) in &mut self.lanes {
-            // A target is not told of its own failure by each node that tried it.
+            // Do not notify a target of its own failure from every node that tried it.
             let is_own = *kind == NoticeKind::Notify.word()
                 && (lane.failure.is_some() || data["notice"] != "begins");
-            // A member that started anew was really down.
+            // If the member restarted, it really was down, so the notification is not withdrawn.
             let is_withdrawn = data["restarted"] != true && lane.outbox.withdraw(&seen);
             if !is_withdrawn && targets.contains(target) && !is_own {
                 lane.outbox.keep(seen.clone(), self.node.now());
@@ -241,7 +243,7 @@ impl Notifier {
         }
     }
 
-    /// Does what is due for each target.
+    /// Sends the offers and deliveries that are due for each target.
     fn step(&mut self) {
         let (now, membership) = (self.node.now(), &self.courier.membership);
         let (roster, mut given_up) = (membership.roster(), 0);
@@ -323,7 +325,8 @@ impl Notifier {
         }
     }
 
-    /// Writes what waits to the disk. Answers with when to come back where it is too early for that.
+    /// Saves the queued notifications to disk. If it is too early for that, returns when to call
+    /// again.
     async fn save(&mut self) -> Option<Duration> {
         let (now, due) = (self.node.now().mono, self.next_save);
         for (target, lane) in &mut self.lanes {
@@ -342,7 +345,7 @@ impl Notifier {
         None
     }
 
-    /// Tells the api and the other members how each target and matcher stands.
+    /// Publishes the status of each target and matcher to the API and to the other members.
     fn show(&self) {
         let (mut uses, mut failing, mut all) = (BTreeMap::new(), None, 0);
         for (path, (stamp, route)) in &self.routes.0 {

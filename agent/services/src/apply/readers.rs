@@ -1,24 +1,25 @@
-//! Who may read the file of a document: whoever may read the document through the socket.
+//! File permissions for mirrored documents: a file is readable by the users who may read the
+//! document through the socket.
 
 use peerage_crdt::Path;
 use peerage_model::access::{Area, Caller, Policy, Process, Resource, Verb, decide};
 
-/// The number of no user and of no group.
+/// An id that belongs to no user or group.
 const NOBODY: u32 = u32::MAX - 1;
 
 /// The users of this host that may read a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Readers {
-    /// Root, and the user of the agent.
+    /// Root and the agent's user.
     Root,
-    /// These, and the users of the group with this number.
+    /// Root, the agent's user, and the members of the group with this id.
     Group(u32),
-    /// All.
+    /// All users.
     All,
 }
 
 impl Readers {
-    /// Who may read a document.
+    /// Determines who may read the document at `path`.
     pub(super) fn of(policy: &Policy, path: &Path) -> Self {
         let right = Verb::audit(Area::Settings).on(Resource::Setting(path.as_str()));
         let may = |gid| {
@@ -27,7 +28,7 @@ impl Readers {
             decide(policy, &Caller::Process(process), right).allows()
         };
         match policy.host.group_id {
-            // The mode of a file cannot leave out a group and let all others in.
+            // A file mode cannot exclude one group while allowing everyone else.
             Some(group) if !may(group) => Self::Root,
             _ if may(NOBODY) => Self::All,
             Some(group) => Self::Group(group),
@@ -35,7 +36,7 @@ impl Readers {
         }
     }
 
-    /// The mode of a file for them.
+    /// Returns the file mode for these readers.
     pub(super) fn mode(self) -> u32 {
         match self {
             Self::Root => 0o600,

@@ -1,5 +1,5 @@
-//! What each consumer has taken, kept over restarts of the agent: so that one that has nothing new to do is left
-//! alone.
+//! Consumer checkpoints: what each consumer last applied. They persist across agent restarts, so
+//! that a consumer with nothing new is not run again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-/// The hash of these texts.
+/// Returns the hex SHA-256 of these length-prefixed strings.
 pub(super) fn digest<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
     let mut hash = Sha256::new();
     for text in texts {
@@ -25,21 +25,23 @@ pub(super) fn digest<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
     HEXLOWER.encode(&hash.finalize())
 }
 
-/// A folder with a file for each consumer. Cheap to clone.
+/// A directory with one checkpoint file per consumer. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) struct Records {
     folder: Arc<PathBuf>,
-    /// The records that the disk did not take, by their files. Without them a full disk would repeat commands.
+    /// Checkpoints that could not be written to disk, by file. Without them a full disk would cause
+    /// commands to be repeated.
     unsaved: Arc<Mutex<BTreeMap<PathBuf, Arc<[u8]>>>>,
 }
 
 impl Records {
-    /// The records in this folder, which is made with the first of them.
+    /// Creates a store in `folder`, which is created on the first write.
     pub(super) fn new(folder: PathBuf) -> Self {
         Self { folder: Arc::new(folder), unsaved: Arc::default() }
     }
 
-    /// What a consumer took last; `None` where that is not known, and then it is given all.
+    /// Loads a consumer's checkpoint. Returns `None` if there is none; the consumer then applies
+    /// everything.
     pub(super) async fn of<T: DeserializeOwned + Send + 'static>(
         &self,
         consumer: &Path,
@@ -51,7 +53,7 @@ impl Records {
         spawn_blocking(move || serde_json::from_slice(&fs::read(file).ok()?).ok()).await.ok()?
     }
 
-    /// Keeps what a consumer took.
+    /// Saves a consumer's checkpoint.
     pub(super) async fn keep(&self, consumer: &Path, taken: &impl Serialize) {
         let (file, records) = (self.file(consumer), self.clone());
         let text = Arc::<[u8]>::from(serde_json::to_vec(taken).unwrap_or_default());
@@ -67,14 +69,14 @@ impl Records {
         .await;
     }
 
-    /// Keeps that it is not known any more what a consumer took.
+    /// Removes a consumer's checkpoint.
     pub(super) async fn forget(&self, consumer: &Path) {
         let file = self.file(consumer);
         self.unsaved().remove(&file);
         self.change(move || remove(&file)).await;
     }
 
-    /// Forgets all consumers but these.
+    /// Removes the checkpoints of all consumers except these.
     pub(super) async fn retain(&self, consumers: impl IntoIterator<Item = &Path>) {
         let known: BTreeSet<_> =
             consumers.into_iter().map(|consumer| self.file(consumer)).collect();
@@ -87,7 +89,7 @@ impl Records {
             };
             for entry in entries {
                 let file = entry?.path();
-                // What has another ending is being written.
+                // A file with another extension is still being written.
                 if file.extension().is_some_and(|ending| ending == "json") && !known.contains(&file)
                 {
                     remove(&file)?;
@@ -111,7 +113,8 @@ impl Records {
         self.unsaved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The ids of hooks and templates have no `=`.
+    /// Returns a consumer's checkpoint path. `=` can replace `/` because hook and template ids
+    /// never contain it.
     fn file(&self, consumer: &Path) -> PathBuf {
         self.folder.join(consumer.as_str().replace('/', "=") + ".json")
     }

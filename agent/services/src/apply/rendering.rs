@@ -1,11 +1,12 @@
-//! How the text of a template becomes the text of a file. The language is that of Jinja, by the crate `minijinja`.
+//! Renders templates into file contents. The language is Jinja, implemented by `minijinja`.
 //!
-//! A template finds the settings by two functions: `setting("storage/nas1")` is one document, and
-//! `settings("storage")` has all documents below a path, by what follows it. `members` are the nodes, and `node` is
-//! this one. What a template reads is known only while it is rendered, so it is rendered until all of that is there.
+//! A template reads settings through two functions: `setting("storage/nas1")` returns one document,
+//! and `settings("storage")` returns all documents below a path, keyed by the rest of their path.
+//! `members` is the list of nodes, and `node` is this one. A template's dependencies are only
+//! discovered while it renders, so rendering is repeated until all of them are loaded.
 //!
-//! Whoever may write settings writes templates, too, and one of them could take all memory or nest without end. So
-//! each is rendered by a process of its own, with bounds.
+//! Anyone who can write settings can write a template that exhausts memory or recurses without
+//! limit, so each one is rendered in a subprocess with resource limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _, Write};
@@ -25,23 +26,25 @@ use tokio::time::timeout;
 
 use super::sheet::Fields;
 
-/// The first argument of the process that renders.
+/// The first argument that selects the render subprocess.
 pub const RENDER: &str = "@render";
 
-/// How many steps a template may take. One of 1,000 lines for each of 100 nodes takes a tenth of that.
+/// Maximum number of steps (fuel) per template. 1,000 lines for each of 100 nodes take a tenth of
+/// it.
 const STEPS_MAX: u64 = 10_000_000;
 
-/// How much memory the process may take, in bytes, and for how many seconds it may compute.
+/// Memory limit of the subprocess, in bytes. The next constant is its CPU limit, in seconds.
 const MEMORY_MAX: u64 = 128 * 1024 * 1024;
 const SECONDS_MAX: u64 = 3;
 
-/// How long the agent waits for it. On a busy host it computes for a part of that time.
+/// Wall-clock timeout for the subprocess. On a busy host it gets the CPU for only part of that
+/// time.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long a file may be, in bytes.
+/// Maximum size of a rendered file, in bytes.
 const FILE_BYTES_MAX: usize = 1024 * 1024;
 
-/// What a template reads: a document, or all documents below a path.
+/// A dependency of a template: one document, or all documents below a path.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Need {
     pub(super) path: String,
@@ -49,7 +52,7 @@ pub(super) struct Need {
 }
 
 impl Need {
-    /// Whether a document is among what is read.
+    /// Returns whether the dependency covers the document at `path`.
     pub(super) fn is_of(&self, path: &Path) -> bool {
         match path.as_str().strip_prefix(&self.path) {
             Some(rest) if self.is_below => rest.starts_with('/'),
@@ -63,11 +66,11 @@ impl Need {
 pub(super) struct Member {
     pub(super) name: String,
     pub(super) id: String,
-    /// Its addresses without their ports, the best first.
+    /// The member's addresses without ports, best first.
     pub(super) addresses: Vec<String>,
 }
 
-/// A template with all that it is known to need.
+/// A template with the data for all its known dependencies.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Job {
     /// The path of the template, for messages.
@@ -77,23 +80,23 @@ pub(super) struct Job {
     pub(super) documents: BTreeMap<String, Fields>,
     pub(super) members: Vec<Member>,
     pub(super) node: Option<Member>,
-    /// Whether some fields are secrets, which no message may quote.
+    /// Whether any fields are secrets, which error messages must not quote.
     pub(super) has_secrets: bool,
 }
 
-/// What became of it.
+/// The result of a render.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Rendered {
-    /// The text of the file, and what it was made of.
+    /// The file contents, and the dependencies that were used.
     Text { text: String, needs: BTreeSet<Need> },
-    /// The template reads something else, too.
+    /// The template has a dependency that was not supplied.
     Needs(Need),
-    /// Something is wrong with it, or missing.
+    /// The template is invalid, or refers to something that does not exist.
     Wrong(String),
 }
 
-/// Renders a template in a process of its own.
+/// Renders a template in a subprocess.
 pub(super) async fn render(job: &Job) -> io::Result<Rendered> {
     let mut child = Command::new("/proc/self/exe")
         .arg(RENDER)
@@ -124,10 +127,10 @@ pub(super) async fn render(job: &Job) -> io::Result<Rendered> {
     }
 }
 
-/// Renders the template that comes on the standard input, and prints what became of it.
+/// Renders the job on standard input and prints the result.
 ///
 /// # Errors
-/// It cannot be read, or this process cannot be given bounds.
+/// If the job cannot be read, or the resource limits cannot be set.
 pub fn render_here() -> io::Result<()> {
     for (resource, max) in
         [(Resource::Data, MEMORY_MAX), (Resource::Cpu, SECONDS_MAX), (Resource::Core, 0)]
@@ -190,7 +193,7 @@ fn environment(seen: &Arc<Seen>) -> Result<Environment<'static>, Error> {
     Ok(environment)
 }
 
-/// An error with what led to it.
+/// Formats an error with its chain of causes.
 fn in_words(error: &Error) -> String {
     let mut words = error.to_string();
     let mut cause = std::error::Error::source(error);
@@ -201,14 +204,14 @@ fn in_words(error: &Error) -> String {
     words
 }
 
-/// The settings as a template sees them.
+/// The settings that are available to a template.
 #[derive(Debug)]
 struct Seen {
-    /// What the documents are all of.
+    /// The dependencies for which `documents` is complete.
     needs: BTreeSet<Need>,
     documents: BTreeMap<String, Value>,
     used: Mutex<BTreeSet<Need>>,
-    /// The first thing that the template needed and that is not there yet.
+    /// The first dependency that the template requested and that was not supplied.
     missing: Mutex<Option<Need>>,
 }
 
@@ -250,7 +253,7 @@ fn wrong(words: String) -> Error {
     Error::new(ErrorKind::InvalidOperation, words)
 }
 
-/// A text that does not grow without end.
+/// An output buffer limited to [`FILE_BYTES_MAX`].
 struct Bounded(Vec<u8>);
 
 impl Write for Bounded {
@@ -275,7 +278,8 @@ mod tests {
 
     use super::*;
 
-    /// Renders with these documents, as a template does: until it has all that it needs.
+    /// Renders with these documents, repeating until all dependencies are supplied, as the template
+    /// consumer does.
     fn with(
         text: &str,
         documents: &serde_json::Value,

@@ -1,4 +1,4 @@
-//! The targets and matchers of notifications, as the settings have them.
+//! The notification targets and matchers from the settings.
 
 use std::collections::BTreeMap;
 
@@ -10,21 +10,22 @@ use peerage_model::settings::{TYPE, for_programs, typed};
 
 use super::sheet::Fields;
 
-/// How many targets and matchers are used: whoever may write settings could make any number.
+/// Maximum number of targets and matchers in use. Otherwise any user who can write settings could
+/// create an unbounded number.
 const DOCUMENTS_MAX: usize = 64;
 
-/// The documents below `notify/` that are turned on, each with its stamp.
+/// The enabled documents below `notify/`, each with its stamp.
 #[derive(Debug, Default)]
 pub(super) struct Routes(pub(super) BTreeMap<Path, (Option<Stamp>, Route)>);
 
-/// What such a document is.
+/// A parsed document below `notify/`.
 #[derive(Debug)]
 pub(super) enum Route {
     Target(Fields),
     Matcher(Matcher),
     /// A target whose secrets await approval. Its notifications wait, too.
     Withheld(Fields, UnapprovedError),
-    /// It cannot be used, for this reason.
+    /// The document cannot be used, for this reason.
     Refused(String),
 }
 
@@ -52,7 +53,7 @@ impl Routes {
         Self(routes.collect())
     }
 
-    /// The fields of a target.
+    /// Returns the fields of a target.
     pub(super) fn target(&self, path: &Path) -> Option<&Fields> {
         match self.0.get(path)? {
             (_, Route::Target(fields) | Route::Withheld(fields, _)) => Some(fields),
@@ -67,19 +68,19 @@ impl Routes {
         })
     }
 
-    /// The targets to which a notification goes.
+    /// Returns the targets to which a notification is routed.
     pub(super) fn of(&self, notification: &Notification) -> Vec<Path> {
         let matching: Vec<_> = self.matchers().filter(|one| one.matches(notification)).collect();
         self.0.keys().filter(|path| matching.iter().any(|one| names(one, path))).cloned().collect()
     }
 }
 
-/// Whether a matcher names this target.
+/// Returns whether a matcher routes to this target.
 pub(super) fn names(matcher: &Matcher, target: &Path) -> bool {
     matcher.targets.iter().any(|name| name == name_of(target))
 }
 
-/// The name of a target, as matchers and members say it.
+/// Returns a target's name as used in matchers and in messages between members.
 pub(super) fn name_of(target: &Path) -> &str {
     target.as_str().strip_prefix(SECTION).unwrap_or_default()
 }

@@ -1,4 +1,5 @@
-//! What a host follows by itself, if root turns that on: names, host keys, addresses, time and trust.
+//! Applies the sections that root can enable on a host: names, host keys, addresses, time servers
+//! and trusted CAs.
 
 use std::collections::BTreeMap;
 
@@ -13,23 +14,23 @@ use super::ground::Ground;
 use super::records::digest;
 use super::standing::Standing;
 
-/// Where OpenSSH keeps the public key of the host.
+/// Path of OpenSSH's public host key.
 const HOST_KEY: &str = "/etc/ssh/ssh_host_ed25519_key.pub";
 
-/// The path of its consumer: that of its section, or one below it that no document has.
+/// Returns the path of a section's consumer: the section's own path, or an unused path below it.
 pub(super) fn path_of(followed: Followed) -> Path {
     let (section, name) = (followed.section(), followed.name());
     let path = if section == name { name.to_owned() } else { format!("{section}/{name}") };
     path.parse().expect("these words are a path")
 }
 
-/// Whether a document belongs to its section.
+/// Returns whether the document at `path` belongs to the section.
 pub(super) fn heeds(followed: Followed, path: &Path) -> bool {
     let rest = path.as_str().strip_prefix(followed.section());
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Makes the host say what holds now.
+/// Applies the section's current settings to the host.
 pub(super) async fn give(
     followed: Followed,
     me: &Path,
@@ -63,7 +64,7 @@ pub(super) async fn give(
     let digest = digest(texts.iter().flat_map(|text| [text.name.as_str(), text.text.as_str()]));
     let is_known = last.as_ref() == Some(&digest);
     if !is_known && last.is_some() {
-        // An empty record still tells that there may be something to take away.
+        // An empty checkpoint still records that there may be something to remove.
         ground.records.keep(me, &String::new()).await;
     }
     let (section, table) = (followed.name().to_owned(), format!("follow.{}", followed.name()));
@@ -81,14 +82,15 @@ pub(super) async fn give(
             }
         }
         Err(why) => {
-            // A command that failed is to be run again, though the files may be right by now.
+            // A failed command must run again, even if the files are already up to date.
             ground.records.keep(me, &String::new()).await;
             Err(why)
         }
     }
 }
 
-/// Writes the key of this host's SSH server into this node's record, unless it is there, or the host has none.
+/// Publishes this host's SSH host key in the node's roster record, unless it is already there or
+/// the host has none.
 async fn publish_host_key(membership: &Membership) -> Result<(), String> {
     let key = tokio::fs::read_to_string(HOST_KEY).await.ok().and_then(|line| HostKey::read(&line));
     let published = membership.roster().member(&membership.me).and_then(|me| me.host_key);

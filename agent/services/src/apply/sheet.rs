@@ -1,4 +1,4 @@
-//! A document as its files say it.
+//! A snapshot of a document in the form that is written to files.
 
 use std::collections::BTreeMap;
 
@@ -12,22 +12,23 @@ use serde_json::Value;
 /// The fields of a document.
 pub(super) type Fields = BTreeMap<String, Value>;
 
-/// A document as it holds on this node.
+/// A document's effective contents on this node.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Sheet {
     /// The stamp of its latest change.
     pub(super) stamp: Stamp,
-    /// Its fields, without the secret ones.
+    /// The fields without secrets.
     pub(super) open: Fields,
-    /// Its fields with the secret ones, where it has some and they are wanted.
+    /// All fields with secrets decrypted, if there are any and they were requested.
     pub(super) whole: Option<Fields>,
 }
 
 impl Sheet {
-    /// The document at a path; `None` where there is none. `with_secrets` also opens its secrets.
+    /// Reads the document at `path`, or returns `None` if it does not exist. `with_secrets` also
+    /// decrypts its secrets.
     ///
     /// # Errors
-    /// Why no program may get it now, in words.
+    /// A message that says why the document cannot be given to programs now.
     pub(super) fn of(
         replica: &Replica,
         path: &Path,
@@ -65,14 +66,14 @@ impl Sheet {
     }
 }
 
-/// The fields as JSON.
+/// Serializes the fields as JSON.
 pub(super) fn json(fields: &Fields) -> Vec<u8> {
     let mut text = serde_json::to_vec_pretty(fields).unwrap_or_default();
     text.push(b'\n');
     text
 }
 
-/// The fields as TOML, which knows no `null`: what is `null` is left out.
+/// Serializes the fields as TOML. TOML has no `null`, so null values are omitted.
 pub(super) fn toml(fields: &Fields) -> Vec<u8> {
     let table = fields.iter().filter_map(|(name, value)| Some((name.clone(), in_toml(value)?)));
     toml::to_string(&table.collect::<toml::Table>()).unwrap_or_default().into_bytes()
@@ -85,7 +86,7 @@ fn in_toml(value: &Value) -> Option<toml::Value> {
         Value::String(text) => text.clone().into(),
         Value::Number(number) => match (number.as_i64(), number.as_f64()) {
             (Some(whole), _) => whole.into(),
-            // TOML has no larger whole numbers.
+            // TOML integers are limited to `i64`; larger ones become strings.
             (None, Some(float)) if !number.is_u64() => float.into(),
             _ => number.to_string().into(),
         },

@@ -1,4 +1,4 @@
-//! How a consumer is described, and how it stands.
+//! The description and status of a consumer.
 
 use std::sync::Arc;
 
@@ -6,26 +6,27 @@ use peerage_crdt::Stamp;
 
 use super::sheet::Fields;
 
-/// How a consumer stands.
+/// The status of a consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// Something has changed, and it is given that soon.
+    /// A change is waiting to be applied.
     Due,
-    /// It is being given something.
+    /// A change is being applied.
     AtWork,
-    /// It has taken all up to this stamp.
+    /// Everything up to this stamp is applied.
     Done(Option<Stamp>),
-    /// There is nothing for it to do, or root did not turn it on: then with how to do that.
+    /// There is nothing to do, or root has not enabled it. In the latter case the message says how
+    /// to enable it.
     Off(Option<String>),
-    /// It did not take what it was given last, and is given it again.
+    /// The last run failed and will be retried.
     Failed(Arc<str>),
 }
 
-/// How a consumer is described. A section has no description: root turns it on, on each host.
+/// The settings that define a consumer. A section has none: root enables it on each host.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Description {
     pub(super) stamp: Option<Stamp>,
     pub(super) fields: Fields,
-    /// Why it cannot be used, whatever its fields say.
+    /// The reason why the consumer cannot be used, regardless of its fields.
     pub(super) refused: Option<String>,
 }

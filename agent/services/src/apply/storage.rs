@@ -1,5 +1,5 @@
-//! Storages on this host. The agent never touches their folders, where a dead server would hold it: it asks its
-//! hands, and waits for them with a bound.
+//! Sets up storages on this host. The agent never accesses their directories, where a dead server
+//! would block it. It sends requests to the helper, with a timeout.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -16,28 +16,29 @@ use super::due::{opened, read};
 use super::ground::Ground;
 use super::standing::{Description, Standing};
 
-/// Below this path stand the storages.
+/// Path prefix of storage documents.
 pub(super) const STORAGES: &str = "storage/";
 
-/// The path of the consumer that unmounts storages which are gone. No document has it.
+/// Path of the consumer that unmounts removed storages. No document has this path.
 pub(super) const SWEEP: &str = "storage";
 
-/// The table of `hands.toml` that turns storages on.
+/// The table in the helper's allowlist that enables storages.
 const TABLE: &str = "storage";
 
-/// What mount.cifs says where the server refuses the user (`EACCES`).
+/// The mount.cifs message for rejected credentials (`EACCES`).
 const DENIED: &str = "mount error(13)";
 
-/// How often a storage is asked whether it answers. Each time systemd starts a process of root.
+/// Interval between health probes of a storage. Each probe makes systemd start a root process.
 pub(super) const PROBE_EVERY: Duration = Duration::from_secs(300);
 
-/// How many storages a host sets up.
+/// Maximum number of storages that a host sets up.
 pub(super) const STORAGES_MAX: usize = 256;
 
-/// How long the hands may take for one storage.
+/// Timeout for the helper to set up one storage.
 const PATIENCE: Duration = Duration::from_secs(4 * MOUNT_SECONDS);
 
-/// The storages that this host is to set up. One whose document does not fit has no fields.
+/// Returns the storages that this host should set up. A storage with an invalid document has no
+/// fields.
 pub(super) fn described(
     replica: &Replica,
     roster: &Roster,
@@ -51,8 +52,8 @@ pub(super) fn described(
     })
 }
 
-/// Mounts a storage or makes its folder, and finds out whether it answers. `denied` keeps that the server refused the
-/// password: if all nodes tried it again and again, the server would lock the account.
+/// Mounts a storage or creates its directory, and checks that it responds. `denied` remembers a
+/// rejected password, because retries from all nodes would make the server lock the account.
 pub(super) async fn mount(
     path: &Path,
     denied: &OnceLock<String>,
@@ -61,11 +62,11 @@ pub(super) async fn mount(
     if let Some(why) = denied.get() {
         return Err(why.clone());
     }
-    // No password is opened for a host that mounts nothing.
+    // Do not decrypt a password on a host that mounts nothing.
     if let off @ Some(_) = ground.hands.follow(&Request::Mounts, TABLE).await? {
         return Ok(Standing::Off(off));
     }
-    // So the next agent knows that there may be something to unmount.
+    // Record that there may be something to unmount, for the next agent run.
     let sweep = sweep_path();
     if ground.records.of::<bool>(&sweep).await.is_none() {
         ground.records.keep(&sweep, &true).await;
@@ -82,7 +83,7 @@ pub(super) async fn mount(
     }
 }
 
-/// Unmounts the storages that are not for this host any more.
+/// Unmounts the storages that no longer apply to this host.
 pub(super) async fn sweep(ground: &Ground) -> Result<Standing, String> {
     if ground.records.of::<bool>(&sweep_path()).await.is_none() {
         return Ok(Standing::Off(None));

@@ -1,4 +1,4 @@
-//! Templates: files of this host that are made out of the settings.
+//! Templates: local files that are generated from the settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -22,20 +22,21 @@ use super::records::digest;
 use super::rendering::{Job, Member, Need, Rendered, render};
 use super::sheet::{Fields, Sheet, json};
 
-/// How many documents a template may name one by one. Whoever needs more takes all below a path.
+/// Maximum number of individual dependencies of a template. A template that needs more can read all
+/// documents below a path.
 const NEEDS_MAX: usize = 100;
 
-/// How much a template may read, in bytes as JSON.
+/// Maximum size of the settings that a template reads, in bytes of JSON.
 const READ_MAX: usize = 8 * 1024 * 1024;
 
-/// How long a consumer whose document has changed waits to be replaced.
+/// Time that a consumer whose document has changed waits to be replaced.
 const REPLACED_WITHIN: Duration = Duration::from_secs(5);
 
-/// Who may read a file that names no mode, and one with secrets.
+/// Default file modes, without and with secrets.
 const MODE: &str = "0644";
 const MODE_WITH_SECRETS: &str = "0600";
 
-/// A template, as its document says it.
+/// The fields of a template document.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(super) struct Said {
     text: String,
@@ -43,7 +44,7 @@ pub(super) struct Said {
     mode: Option<String>,
     owner: Option<String>,
     group: Option<String>,
-    /// The documents whose secrets the text gets.
+    /// The documents whose secrets the template may read.
     #[serde(default)]
     secrets: BTreeSet<String>,
     check: Option<String>,
@@ -51,7 +52,8 @@ pub(super) struct Said {
 }
 
 impl Said {
-    /// Returns whether the document still says this. An approval is only for the stored version.
+    /// Returns whether this is still the stored version of the document. An approval covers only
+    /// the stored version.
     fn is_stored(&self, replica: &Replica, path: &Path, roster: &Roster) -> bool {
         let fields = replica.document(path).map(|document| for_programs(path, document, roster));
         let stored = fields.and_then(|fields| Self::deserialize(Value::from_iter(fields)).ok());
@@ -59,16 +61,16 @@ impl Said {
     }
 }
 
-/// A template at work.
+/// A configured template.
 #[derive(Debug)]
 pub(super) struct Template {
     said: Said,
-    /// What its file was made of last.
+    /// The dependencies of the last render.
     needs: Mutex<BTreeSet<Need>>,
     has_failed: AtomicBool,
 }
 
-/// The documents that a template needs.
+/// The fields of the documents that a template depends on, by path.
 type Documents = BTreeMap<String, Fields>;
 
 impl Template {
@@ -76,19 +78,20 @@ impl Template {
         Self { said, needs: Mutex::default(), has_failed: false.into() }
     }
 
-    /// Whether its file may change with a document.
+    /// Returns whether the template depends on the document at `path`.
     pub(super) fn heeds(&self, path: &Path) -> bool {
         self.needs().iter().any(|need| need.is_of(path))
     }
 
-    /// Its file.
+    /// Returns the path of the generated file.
     pub(super) fn place(&self) -> String {
         self.said.file.display().to_string()
     }
 
-    /// Makes the file say what holds now, and answers with the latest stamp that is in it.
+    /// Renders and installs the file. Returns the latest stamp among its inputs.
     pub(super) async fn give(&self, me: &Path, ground: &Ground) -> Result<Option<Stamp>, String> {
-        // After a failure it begins anew: what it read then may be too much, and not be needed any more.
+        // Start without dependencies after a failure: the old ones may be too large and no longer
+        // needed.
         let needs = if self.has_failed.swap(true, Relaxed) {
             BTreeSet::new()
         } else {
@@ -116,17 +119,17 @@ impl Template {
         if is_known && !ground.hands.ask(&Request::Compare(file.clone())).await? {
             return Ok(latest);
         }
-        // If the agent ends before the reload is done, the next one does all of it again.
+        // If the agent stops before the reload finishes, the next run repeats everything.
         if last.is_some() {
             ground.records.forget(me).await;
         }
         let written = ground.hands.verdict(&Request::Write(file)).await?;
         if let (Err(_), Some(last)) = (&written, &last) {
-            // The file is as it was, so nothing is to be reloaded when the setting is taken back.
+            // The file is unchanged, so reverting the setting needs no reload.
             ground.records.keep(me, last).await;
         }
         let is_changed = written?;
-        // What was taken last is not known where something was cut off, perhaps before the reload.
+        // Without a checkpoint, an earlier run may have been interrupted before the reload.
         if let Some(reload) = said.reload.as_ref().filter(|_| is_changed || last.is_none()) {
             let (command, input, loads) = (reload.clone(), String::new(), Some(said.file.clone()));
             ground.hands.ask(&Request::Run { command, input, has_secrets, loads }).await?;
@@ -135,7 +138,7 @@ impl Template {
         Ok(latest)
     }
 
-    /// The text of the file, and the latest stamp of what it is made of.
+    /// Renders the file. Returns its contents and the latest stamp among its inputs.
     async fn text(
         &self,
         me: &Path,
@@ -151,9 +154,9 @@ impl Template {
         let mut members: Vec<_> = roster.current().map(member).collect();
         members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         loop {
-            // A change that comes from now on makes it due again.
+            // Register the dependencies first, so that any later change triggers another run.
             self.needs().extend(needs.iter().cloned());
-            // One at a time: each may read much.
+            // Render one template at a time, because each may read a lot of data.
             let turn = ground.rendering.lock().await;
             let (documents, latest) = self.look(me, &needs, ground).await?;
             let job = Job {
@@ -184,8 +187,8 @@ impl Template {
         }
     }
 
-    /// Reads the documents, some at a time, since the agent does nothing else meanwhile. What changes between two
-    /// looks is due again.
+    /// Reads the documents in batches, because the agent does nothing else during a query. A change
+    /// between two batches triggers another run.
     async fn look(
         &self,
         me: &Path,
@@ -223,7 +226,8 @@ impl Template {
             };
             let sheets = read(&ground.membership, look).await.ok_or("the agent stops")??;
             let Some(sheets) = sheets else {
-                // The consumer of the new version ends this one, so that no failure is reported.
+                // Wait to be replaced by the consumer of the new version, so that no failure is
+                // reported.
                 sleep(REPLACED_WITHIN).await;
                 return Err("it was changed while it was rendered".to_owned());
             };

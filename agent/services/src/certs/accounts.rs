@@ -1,6 +1,7 @@
-//! Registers accounts and gives them new keys.
+//! Registers ACME accounts and rolls over their keys.
 //!
-//! A key is in the settings before the CA hears of it. So any node can finish: it asks the CA which key counts.
+//! A key is stored in the settings before the CA learns of it, so any node can finish the operation
+//! by asking the CA which key is valid.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,17 +18,18 @@ use tokio::time::{Instant, timeout};
 use super::{Office, x509};
 use crate::acme::{AccountKey, AcmeError, Binding, Client};
 
-/// How long a rollover waits for the receipts of the living members, and for open orders to end.
+/// Timeout for the online members' receipts during a rollover. The next constant is the timeout for
+/// open orders to finish.
 const RECEIPTS_MAX: Duration = Duration::from_secs(10);
 const ORDERS_MAX: Duration = Duration::from_secs(90);
 
-/// Why work with a CA is not done.
+/// An error from an operation with a CA.
 #[derive(Debug, thiserror::Error)]
 pub enum Unsettled {
-    /// The CA did not do it.
+    /// The request to the CA failed.
     #[error(transparent)]
     Ca(#[from] AcmeError),
-    /// The fleet could not do its part.
+    /// The cluster could not do its part.
     #[error("{0}")]
     Here(String),
 }
@@ -45,12 +47,12 @@ impl From<Unsettled> for String {
 }
 
 impl Office {
-    /// The key of an account.
+    /// Decrypts the key of an account.
     pub async fn account_key(&self, name: &str, account: &Account) -> Result<AccountKey, String> {
         AccountKey::read(&self.secret(&path(name), "key", account.key.as_ref()).await?)
     }
 
-    /// A conversation with the CA of an account.
+    /// Opens a session with an account's CA.
     pub async fn client(&self, name: &str) -> Result<Client, Unsettled> {
         let account = self.account(name)?;
         self.client_with(name, &account, self.account_key(name, &account).await?).await
@@ -72,7 +74,8 @@ impl Office {
         Ok(client)
     }
 
-    /// Finishes the registration and the rollover of an account, unless the CA has asked for a pause.
+    /// Completes an account's pending registration and key rollover, unless the CA has requested a
+    /// pause.
     pub async fn settle(&self, name: &str) -> Result<(), Unsettled> {
         let _turn = self.settling.lock().await;
         if self.account(name)?.is_unsettled()
@@ -87,7 +90,7 @@ impl Office {
         settled
     }
 
-    /// Tells all nodes of the pause that the CA asks for in this error.
+    /// Records the pause that the CA requests in `error`, so that all nodes respect it.
     pub(super) async fn heed(
         &self,
         name: &str,
@@ -107,7 +110,8 @@ impl Office {
         if account.key.is_none() {
             self.amend(name, &account, [("key", Some(x509::generate(KeyType::P256)?))]).await?;
         }
-        // The old key must not be registered anew if the CA has taken the new one.
+        // Roll over first: the old key must not be registered again if the CA has accepted the new
+        // one.
         if account.next_key.is_some() {
             self.roll_over(name, &self.account(name)?).await?;
         }
@@ -117,8 +121,9 @@ impl Office {
         }
     }
 
-    /// Has an account registered anew after this error, if the CA does not know its key under its URL. The CA may have
-    /// lost it, or two sides of a partition wrote it.
+    /// Clears an account's URL after `error`, so that it is registered again, if the CA does not
+    /// know its key under that URL. The CA may have lost the account, or both sides of a partition
+    /// may have written it.
     pub(super) async fn repair(
         &self,
         name: &str,
@@ -161,7 +166,7 @@ impl Office {
             let quiet = timeout(ORDERS_MAX, self.until(|fleet| !fleet.has_open_orders(name))).await;
             quiet.map_err(|_| "orders of the account are still open".to_owned())?;
             match self.client(name).await?.change_key(&new.key).await {
-                // The reply may have been lost, or another node was first.
+                // The reply may have been lost, or another node may have done it first.
                 Err(error) if new.find_account().await?.is_none() => Err(Unsettled::Ca(error)),
                 _ => Ok(()),
             }
@@ -171,7 +176,7 @@ impl Office {
                 Ok(self.amend(name, account, [("key", Some(key)), ("next-key", None)]).await?)
             }
             Err(Unsettled::Ca(refusal)) if !refusal.is_passing() => {
-                // The new key goes only where the CA says that it does not know it.
+                // Discard the new key only if the CA confirms that it does not know it.
                 if new.find_account().await?.is_none() {
                     self.amend(name, account, [("next-key", None)]).await?;
                 }
@@ -181,7 +186,7 @@ impl Office {
         }
     }
 
-    /// Waits until all living members have the new key on their disks.
+    /// Waits until all online members have stored the new key.
     async fn spread(&self, name: &str) -> Result<(), String> {
         let (path, members) = (Path::setting(&path(name)).ok(), &self.membership.members);
         let asked = self.membership.replica.transact(Actor::agent(), true, move |replica, _| {
@@ -204,7 +209,8 @@ impl Office {
         }
     }
 
-    /// Sets and takes away fields of an account, unless its keys, its URL or its CA have changed since it was `seen`.
+    /// Sets and unsets fields of an account, unless its keys, URL or CA have changed since it was
+    /// `seen`.
     async fn amend<const N: usize>(
         &self,
         name: &str,

@@ -1,4 +1,5 @@
-//! What the Data Center's own CA signs: roots and leaves. Errors are words for people.
+//! The cluster's internal CA: creates roots and signs leaf certificates. Errors are user-facing
+//! messages.
 
 use peerage_model::certs::Authority;
 use rcgen::{
@@ -9,26 +10,28 @@ use time::OffsetDateTime;
 
 use super::x509::{self, unmade};
 
-/// How long a root is valid, in seconds.
+/// Lifetime of a root, in seconds.
 const ROOT_SECONDS: u64 = 10 * 365 * 24 * 3600;
 
-/// A certificate begins this part of its life before it is made, and at most a day: a client's clock may be behind.
+/// A certificate is backdated by its lifetime divided by this, and by at most a day, because a
+/// client's clock may be behind.
 const EARLY_PART: u64 = 50;
 const EARLY_SECONDS_MAX: u64 = 24 * 3600;
 
-/// A new root.
+/// A newly generated root CA.
 pub struct Root {
     parameters: CertificateParams,
     key: KeyPair,
 }
 
 impl Root {
-    /// Makes a root that may sign for these domains and networks, or for all where there are none.
+    /// Generates a root constrained to these domains and networks, or unconstrained if `permitted`
+    /// is empty.
     pub fn new(datacenter: &str, permitted: &[String], now_ms: u64) -> Result<Self, String> {
-        // Two roots of one Data Center need different names, or clients mix them up.
+        // Two roots of one cluster need different names, or clients confuse them.
         let name = format!("peerage {datacenter:.40} CA {:08x}", rand::random::<u32>());
         let mut parameters = parameters(&[], &name, now_ms, ROOT_SECONDS)?;
-        // The one CA below it is the next root.
+        // The only CA below it is the cross-signed next root.
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let subtree = |text: &String| match text.parse() {
@@ -42,23 +45,24 @@ impl Root {
         Ok(Self { parameters, key: KeyPair::generate().map_err(unmade)? })
     }
 
-    /// Its key.
+    /// Returns the private key, in PEM.
     pub fn key(&self) -> String {
         self.key.serialize_pem()
     }
 
-    /// Its certificate.
+    /// Returns the self-signed certificate, in PEM.
     pub fn certificate(&self) -> Result<String, String> {
         Ok(self.parameters.self_signed(&self.key).map_err(unmade)?.pem())
     }
 
-    /// Its certificate, signed by the root before it.
+    /// Returns the certificate cross-signed by the previous root, in PEM.
     pub fn cross_signed(&self, old_root: &str, old_key: &str) -> Result<String, String> {
         Ok(self.parameters.signed_by(&self.key, &issuer(old_root, old_key)?).map_err(unmade)?.pem())
     }
 }
 
-/// The chain of a new leaf that lives for so many seconds. `ca_key` is the key of the newest root.
+/// Signs a leaf with a lifetime of `seconds` and returns its chain. `ca_key` is the key of the
+/// newest root.
 pub(super) fn sign(
     (authority, ca_key): (&Authority, &str),
     key: &str,
@@ -70,7 +74,7 @@ pub(super) fn sign(
     if x509::leaf(&x509::certificates(root)?[0])?.until_ms < now_ms + seconds * 1000 {
         return Err("the root of the Data Center's CA ends soon: run `peerage ca rotate`".into());
     }
-    // Some clients hold a common name that looks like a host against the name constraints.
+    // Some clients check a common name that looks like a host name against the name constraints.
     let subject = format!("peerage {:.50}", names.first().map_or("", String::as_str));
     let mut parameters = parameters(names, &subject, now_ms, seconds)?;
     parameters.is_ca = IsCa::ExplicitNoCa;
@@ -100,7 +104,8 @@ fn parameters(
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::CommonName, subject);
     parameters.use_authority_key_identifier_extension = true;
-    // In a root this keeps the CA from signing code or mail, which name constraints do not cover.
+    // In a root, this prevents the CA from signing code or email, which name constraints do not
+    // cover.
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     Ok(parameters)
 }

@@ -1,4 +1,5 @@
-//! Chooses among the certificates of the pages by the name that a client asks for (RFC 6066, section 3).
+//! Selects the web UI's certificate by the server name that the client requests (SNI, RFC 6066,
+//! section 3).
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -6,7 +7,7 @@ use std::sync::Arc;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-/// Certificates with their names, the best first. That one is shown where none fits.
+/// Certificates with their names, in order of preference. The first is served if none matches.
 #[derive(Debug)]
 pub(super) struct Choice(pub(super) Vec<(Vec<String>, Arc<CertifiedKey>)>);
 
@@ -15,7 +16,7 @@ impl ResolvesServerCert for Choice {
         let fits = |name: &String| match (hello.server_name(), name.strip_prefix("*.")) {
             (Some(asked), Some(domain)) => asked.split_once('.').is_some_and(|it| it.1 == domain),
             (Some(asked), None) => asked == name,
-            // A client that dials an address sends no name.
+            // A client that connects to an IP address sends no name.
             (None, _) => name.parse::<IpAddr>().is_ok(),
         };
         let chosen = self.0.iter().find(|(names, _)| names.iter().any(fits));

@@ -1,4 +1,5 @@
-//! Brings a certificate to the programs of this host. It is deployed when the port serves it.
+//! Deploys a certificate to this host's programs. Deployment is complete when the configured port
+//! serves it.
 
 use std::time::Duration;
 
@@ -11,18 +12,19 @@ use super::x509::{self, Chain};
 use super::{Office, Pair};
 use crate::approval;
 
-/// How long a program may take to serve a certificate after its reload, and how often its port is asked meanwhile.
+/// Timeout for a program to serve a certificate after its reload. The next constant is the polling
+/// interval.
 const SERVED_WITHIN: Duration = Duration::from_secs(10);
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
 impl Office {
-    /// Deploys the certificate in force, and commits the outcome where it is news.
+    /// Deploys the current certificate, and commits the outcome if it has changed.
     pub(super) async fn deploy(&self, case: &Case<'_>) -> Result<(), String> {
         let (Some(subject), Some(issued)) = (case.deployment(), &case.record.issued) else {
             return Ok(());
         };
         let own = case.slot.of(Some(case.fleet.me));
-        // A node that came back from a backup has the record of its own certificate, and not the key.
+        // A node restored from a backup has the record of its own certificate, but not the key.
         let is_lost = own == case.slot && self.vault.pair(&own, &issued.key).await?.is_none();
         if is_lost && case.need().0 == Reason::Age {
             let asked_ms = self.now_ms().max(issued.fulfils.saturating_add(1));
@@ -30,7 +32,8 @@ impl Office {
         }
         let outcome = self.hand_over(case).await;
         let (fault, serial) = (outcome.clone().err(), &issued.leaf.serial);
-        // The words of a failing command may differ each time, and must not cause a commit each time.
+        // A failing command's message may differ each time, which must not cause a commit each
+        // time.
         if case.deployed(case.fleet.me).is_some_and(|it| it.fault.is_some() == fault.is_some()) {
             return outcome;
         }

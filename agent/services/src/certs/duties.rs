@@ -1,4 +1,5 @@
-//! The short jobs on one certificate: keys, the intent to order, the own CA's signature, revocation, the CA's window.
+//! The short jobs on one certificate: key handling, queueing an order, signing by the internal CA,
+//! revocation and the renewal window.
 
 use std::time::Duration;
 
@@ -10,13 +11,15 @@ use peerage_model::certs::{
 use super::x509::{self, Chain};
 use super::{Office, Pair, Unsettled, ca};
 
-/// After how long the CA is asked for the window again: usually, at least and at most (RFC 9773, section 4.3).
+/// Default, minimum and maximum interval between requests for the renewal window (RFC 9773, section
+/// 4.3).
 const WINDOW_USUAL: Duration = Duration::from_secs(6 * 3600);
 const WINDOW_MIN: Duration = Duration::from_secs(60);
 const WINDOW_MAX: Duration = Duration::from_secs(12 * 3600);
 
 impl Office {
-    /// Does a duty. The first failure goes into the record, so that every node can tell it.
+    /// Performs one action. The first failure is written to the record, so that every node can
+    /// report it.
     pub(super) async fn perform(&self, case: &Case<'_>, duty: Duty) -> Result<(), String> {
         let done = match duty {
             Duty::Rest(_) => Ok(()),
@@ -29,7 +32,8 @@ impl Office {
             Duty::Revoke => self.revoke(case).await,
         };
         if let (Err(words), None) = (&done, case.trouble()) {
-            // The job's own backoff paces the attempts, which cost the CA nothing.
+            // No retry delay is recorded: the job's own backoff paces these attempts, which cost
+            // the CA nothing.
             let mut trouble = case.failed(words, self.now_ms(), 0);
             trouble.retry_ms = trouble.at_ms;
             self.write(&case.slot, vec![Entry::Trouble(Some(trouble))]).await?;
@@ -49,7 +53,7 @@ impl Office {
         let (before, pair) = self.in_force(case).await?;
         let (before, mut issued) = (before.clone(), Box::new(before.clone()));
         let (key, material) = self.vault.keep(case, pair).await?;
-        // A node that had the key stays on the list, so that the key is replaced.
+        // Nodes that had the key stay on the list, so that the key gets replaced.
         issued.key.nodes.extend(key.nodes);
         let entries = vec![Entry::Issued(issued, material)];
         let if_same = move |now: &Case| (now.record.issued == Some(before)).then_some(entries);
@@ -85,7 +89,7 @@ impl Office {
         self.put_in_force(case, Chain::checked(&chain, &key)?, key).await
     }
 
-    /// Commits a new certificate, unless another one came meanwhile.
+    /// Commits a new certificate, unless another one was issued in the meantime.
     pub(super) async fn put_in_force(
         &self,
         case: &Case<'_>,
@@ -128,13 +132,14 @@ impl Office {
             Err(why) => (Outcome::Failed(why.to_string()), format!("was not revoked: {why}")),
         };
         self.tell(&case.slot.name, &what);
-        // Whoever stole the key may have the next one, too.
+        // Discard the next key too: an attacker who stole the current one may also have it.
         let no_next = Entry::Next(None, Default::default());
         self.write(&case.slot, vec![Entry::Revocation(Revocation { outcome, ..asked }), no_next])
             .await
     }
 
-    /// Asks the CA when to renew, and answers with when to ask again. Without an answer the last window holds.
+    /// Fetches the CA's renewal window and returns the delay until the next check. If the request
+    /// fails, the last window stays in effect.
     pub(super) async fn ask_window(&self, case: &Case<'_>) -> Option<Duration> {
         let (leaf, account) = (&case.record.issued.as_ref()?.leaf, issuing_account(case)?);
         let id = leaf.renewal_id.as_ref()?;
@@ -158,7 +163,7 @@ impl Office {
         Some(again.unwrap_or(WINDOW_USUAL).clamp(least, WINDOW_MAX))
     }
 
-    /// The certificate in force, with its key.
+    /// Returns the current certificate with its key.
     pub(super) async fn in_force<'f>(&self, case: &Case<'f>) -> Result<(&'f Issued, Pair), String> {
         let issued = case.record.issued.as_ref().ok_or("it is not issued yet")?;
         let pair = self.vault.pair(&case.slot, &issued.key).await?;
@@ -166,7 +171,8 @@ impl Office {
     }
 }
 
-/// The account that got the certificate in force. For an imported one it is the account that renews it.
+/// Returns the account that obtained the current certificate. For an imported one, returns the
+/// account that will renew it.
 pub(super) fn issuing_account<'f>(case: &Case<'f>) -> Option<&'f str> {
     match &case.record.issued.as_ref()?.source {
         Source::Acme { account, .. } => Some(account),

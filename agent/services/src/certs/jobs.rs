@@ -1,4 +1,5 @@
-//! Jobs that run side by side: each once at a time, a bounded number of each kind, and again after a rest.
+//! A pool of concurrent jobs. Each job runs once at a time, each kind has a concurrency limit, and
+//! a job runs again only after a cooldown.
 
 use std::collections::{BTreeMap, HashMap};
 use std::mem::discriminant;
@@ -9,10 +10,10 @@ use peerage_types::backoff::Backoff;
 use tokio::task::{Id, JoinSet};
 use tokio::time::Instant;
 
-/// How long a job that failed rests.
+/// Backoff after a failed job.
 const AGAIN: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
-/// What a job is about.
+/// Identifies a job by its kind and subject.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Job {
     Account(String),
@@ -26,7 +27,8 @@ pub(super) enum Job {
 }
 
 impl Job {
-    /// How many of its kind run at once. The clerks bound the orders of each account further.
+    /// Returns the concurrency limit for this kind of job. Each account's coordinator limits its
+    /// orders further.
     fn at_once(&self) -> usize {
         match self {
             Self::Order(_) => 64,
@@ -36,10 +38,10 @@ impl Job {
     }
 }
 
-/// For how long a job rests after its work, or why it failed.
+/// A job's result: its cooldown, or its error.
 pub(super) type Done = Result<Duration, String>;
 
-/// The jobs of a node.
+/// The certificate jobs of a node.
 #[derive(Default)]
 pub(super) struct Jobs {
     tasks: JoinSet<Done>,
@@ -48,9 +50,9 @@ pub(super) struct Jobs {
 }
 
 struct Known {
-    /// The hash of what it worked on last. For anything else it does not rest.
+    /// Hash of the job's last input. A different input skips the cooldown.
     subject: u64,
-    /// `None` while it runs.
+    /// The end of the cooldown; `None` while the job runs.
     rests_until: Option<Instant>,
     failures: u32,
     fault: Option<String>,
@@ -58,7 +60,7 @@ struct Known {
 }
 
 impl Jobs {
-    /// Starts a job, unless it runs, rests or has no room.
+    /// Starts a job, unless it is running, is in cooldown, or its kind is at the concurrency limit.
     pub(super) fn offer<W>(&mut self, job: Job, subject: u64, work: impl FnOnce() -> W)
     where
         W: Future<Output = Done> + Send + 'static,
@@ -81,14 +83,14 @@ impl Jobs {
         }
     }
 
-    /// Ends a round of offers that began at this time: it forgets the jobs that were not offered, and answers with when
-    /// the first rest ends.
+    /// Ends the scheduling pass that started at `begun`. Drops the jobs that were not offered, and
+    /// returns when the first cooldown ends.
     pub(super) fn end_round(&mut self, begun: Instant) -> Option<Instant> {
         self.known.retain(|_, it| std::mem::take(&mut it.is_offered) || it.rests_until.is_none());
         self.known.values().filter_map(|it| it.rests_until).filter(|until| *until > begun).min()
     }
 
-    /// Returns when at least one job has ended.
+    /// Waits until at least one job has finished.
     pub(super) async fn ended(&mut self) {
         let mut next = self.tasks.join_next_with_id().await;
         if next.is_none() {
@@ -106,7 +108,7 @@ impl Jobs {
         }
     }
 
-    /// The jobs that failed last time, and why.
+    /// Returns the jobs whose last run failed, with their errors.
     pub(super) fn faults(&self) -> impl Iterator<Item = (&Job, &String)> {
         self.known.iter().filter_map(|(job, known)| Some((job, known.fault.as_ref()?)))
     }

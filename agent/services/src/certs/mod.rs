@@ -1,8 +1,8 @@
-//! The certificates of this node: those that settings want, and that of its pages.
+//! This node's certificates: those that the settings request, and the one for its web UI.
 //!
-//! The rules are [`peerage_model::certs`]. `schedule` asks them after every change what is to be done, and runs that
-//! as jobs. A job commits what it achieved and keeps nothing in memory, so the agent may stop at any moment. A
-//! certificate that cannot be renewed leaves the last one in use.
+//! The logic is in [`peerage_model::certs`]. After every change, `schedule` asks it for the next
+//! actions and runs them as jobs. A job commits its result and keeps no state in memory, so the
+//! agent may stop at any moment. If a certificate cannot be renewed, the previous one stays in use.
 
 mod accounts;
 pub mod ca;
@@ -34,16 +34,16 @@ pub use office::Office;
 pub use vault::{Pair, Vault};
 pub use web::{CertificateError, Current, META_WEB, Source, WebCertificate};
 
-/// The folder in the agent's data folder with the keys of this node's own certificates.
+/// Subdirectory of the data directory for the keys of this node's own certificates.
 const VAULT: &str = "certs";
 
-/// The work on certificates. Cheap to clone; the default does no work.
+/// A handle to the certificate service. Cheap to clone; the default value runs nothing.
 #[derive(Clone, Default)]
 pub struct Certs(watch::Sender<Option<Arc<Office>>>);
 
 impl Certs {
-    /// Orders, renews and deploys from now on, in each Data Center that the node is in. `sessions` are those of members
-    /// that want challenges answered.
+    /// Spawns the task that orders, renews and deploys certificates in each cluster that the node
+    /// is in. `sessions` carries other members' requests to answer challenges.
     pub fn spawn(
         node: Arc<Node>,
         hands: Hands,
@@ -78,7 +78,7 @@ impl Certs {
         certs
     }
 
-    /// The office, while the node is in a Data Center.
+    /// Returns the job context, if the node is in a cluster.
     pub fn office(&self) -> Option<Arc<Office>> {
         self.0.borrow().clone()
     }

@@ -1,4 +1,5 @@
-//! What the jobs of one Data Center share: its state, and the way to write into its records.
+//! The context shared by the certificate jobs of one cluster: its state, and write access to the
+//! certificate records.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,22 +23,23 @@ use super::vault::Vault;
 use crate::challenges::Prover;
 use crate::outside::Outside;
 
-/// How long this node waits for the key of a secret. A member that is new, or that hears of the first secret, is given
-/// the key a moment later.
+/// Timeout for the key of a secret to arrive. A new member, or one that has just learned of the
+/// first secret, receives the key slightly later.
 const KEY_COMES_WITHIN: Duration = Duration::from_secs(10);
 
-/// Does the work on certificates for this node in one Data Center. Its errors are words for people.
+/// The context in which this node runs the certificate jobs of one cluster. Errors are user-facing
+/// messages.
 pub struct Office {
     /// Publishes challenges.
     pub prover: Prover,
-    /// Keeps keys and chains.
+    /// Stores keys and chains.
     pub vault: Vault,
-    /// The way to CAs.
+    /// The outbound client for CAs.
     pub outside: Outside,
     pub(super) node: Arc<Node>,
     pub(super) membership: Arc<Membership>,
     pub(super) hands: Hands,
-    /// Held while an account is registered or gets another key.
+    /// Held while an account is registered or its key is rolled over.
     pub(super) settling: Mutex<()>,
     started: Duration,
 }
@@ -61,7 +63,7 @@ impl Office {
         }
     }
 
-    /// The fleet as it is now.
+    /// Returns a snapshot of the cluster's certificate state and membership.
     pub fn fleet(&self) -> Fleet {
         let (now, standings) = (self.node.now(), self.membership.members.standings());
         let wall_ms =
@@ -78,7 +80,7 @@ impl Office {
         }
     }
 
-    /// Returns when the fleet is as wanted, or the membership ends. The caller bounds the time.
+    /// Waits until `is_wanted` holds or the membership ends. The caller must apply a timeout.
     pub async fn until(&self, is_wanted: impl Fn(&Fleet) -> bool) {
         let mut views = self.membership.replica.views();
         let mut standings = self.membership.members.changing_standings();
@@ -93,7 +95,7 @@ impl Office {
         }
     }
 
-    /// Opens the sealed text of a field. It waits for the key where a present member has it.
+    /// Decrypts a sealed field. Waits for the key if a present member has it.
     pub async fn secret(
         &self,
         path: &str,
@@ -123,7 +125,7 @@ impl Office {
         }
     }
 
-    /// Decides on the latest state what to write, and commits it. Answers with whether it decided to write.
+    /// Runs `decide` on the latest state and commits its edits. Returns whether it chose to write.
     pub(super) async fn commit(
         &self,
         decide: impl FnOnce(&Replica, &Fleet) -> Option<Edits> + Send + 'static,
@@ -140,7 +142,7 @@ impl Office {
         }
     }
 
-    /// As [`commit`](Self::commit), for the record of a certificate that is still wanted.
+    /// Like [`commit`](Self::commit), for the record of a certificate that is still configured.
     pub(super) async fn update(
         &self,
         slot: &Slot,
@@ -150,13 +152,13 @@ impl Office {
         self.commit(move |_, fleet| Some(vec![slot.edit(decide(&fleet.case(&slot)?)?)])).await
     }
 
-    /// Writes entries into a record.
+    /// Writes entries to a certificate's record.
     pub(super) async fn write(&self, slot: &Slot, entries: Vec<Entry>) -> Result<(), String> {
         let edit = slot.edit(entries);
         self.commit(move |_, _| Some(vec![edit])).await.map(drop)
     }
 
-    /// Tells what happened to a certificate, as an event and in the log.
+    /// Logs and emits an event about a certificate.
     pub fn tell(&self, name: &str, what: &str) {
         let message = format!("the certificate {name} {what}");
         info!("{message}");

@@ -1,5 +1,5 @@
-//! One attempt at an order. It begins with what the CA says of the recorded order, so it goes on wherever an
-//! earlier attempt stopped, on whichever node that ran.
+//! One attempt at an ACME order. It starts from the CA's view of the recorded order, so it resumes
+//! wherever an earlier attempt stopped, on any node.
 
 use std::time::Duration;
 
@@ -15,27 +15,28 @@ use super::{Office, Unsettled};
 use crate::acme::{self, Client, Offer, Status};
 use crate::challenges::{Claim, Proof};
 
-/// For how long all orders of an account pause at most after the CA failed without naming a time.
+/// Maximum pause of an account's orders after a CA failure without `Retry-After`, in seconds.
 const PAUSE_SECONDS: u64 = 10;
 
-/// How many attempts use one order. A CA may leave an order unfinished for days.
+/// Number of attempts that reuse one order. A CA may leave an order unfinished for days.
 const RESUMED_MAX: u32 = 3;
 
-/// An attempt under way.
+/// An order attempt in progress.
 struct Attempt<'a> {
     office: &'a Office,
-    /// The certificate as it stood when the attempt began.
+    /// The certificate's state when the attempt began.
     case: &'a Case<'a>,
     plugin: &'a Plugin,
     directory: &'a str,
     order: Order,
     proof: Option<Proof>,
-    /// What a failure costs of the CA's limits: names that it could not validate, or a certificate that is of no use.
+    /// The CA rate limits that a failure counts against: failed validations, or an unusable
+    /// certificate.
     wasted: Vec<Bucket>,
 }
 
 impl Office {
-    /// Works on a permitted order until it succeeds, fails, or is not this node's duty any more.
+    /// Runs a permitted order until it succeeds, fails, or is no longer assigned to this node.
     pub(super) async fn order(&self, case: &Case<'_>) -> Result<(), String> {
         let (Issuer::Acme { account: name, plugin, profile }, Some(order), Some(next)) =
             (&case.spec.issuer, case.record.order.clone(), case.next_key())
@@ -125,7 +126,7 @@ impl Attempt<'_> {
         if let Some(name) = names.iter().find(|name| !chain.leaf.names.contains(name)) {
             return Err(format!("the CA left {name} out of the certificate").into());
         }
-        // Such a certificate would be renewed again and again.
+        // Such a certificate would be renewed in an endless loop.
         if chain.leaf.at_ms(900) < self.office.now_ms() {
             return Err("the new certificate is at its end: check this node's clock"
                 .to_owned()
@@ -134,7 +135,7 @@ impl Attempt<'_> {
         Ok(chain)
     }
 
-    /// The recorded order, if the CA still has it and it has not failed.
+    /// Returns the recorded order, if the CA still has it and it has not failed.
     async fn resume(&self, client: &mut Client) -> Result<Option<acme::Order>, Unsettled> {
         let Some(url) = &self.order.url else { return Ok(None) };
         match client.order(url).await {
@@ -152,7 +153,7 @@ impl Attempt<'_> {
         Ok(order)
     }
 
-    /// Commits the challenges that are open, and withdraws those of an earlier attempt that are not.
+    /// Commits the pending challenges, and withdraws stale ones from an earlier attempt.
     async fn learn_challenges(
         &mut self,
         client: &mut Client,
@@ -178,7 +179,7 @@ impl Attempt<'_> {
         Ok(offers)
     }
 
-    /// Publishes the challenges, and commits what the pre-flight finds.
+    /// Publishes the challenges and commits the pre-flight findings.
     async fn publish(&mut self) -> Result<(), String> {
         let (Some(proof), challenges) = (&self.proof, &self.order.challenges) else {
             return Ok(());
@@ -210,7 +211,7 @@ impl Attempt<'_> {
         self.step(Step::Checked, findings).await
     }
 
-    /// Why an order has failed, in the CA's words.
+    /// Returns the CA's explanation of why an order failed.
     async fn explain(
         &mut self,
         client: &mut Client,
@@ -249,7 +250,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// Takes the challenges away, unless another node has taken the order over and needs them.
+    /// Withdraws the challenges, unless another node has taken over the order and needs them.
     async fn clean_up(&mut self) {
         let fleet = self.office.fleet();
         let recorded = fleet.catalog.record(&self.case.slot).order.as_ref();
@@ -263,7 +264,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// Ends the attempt, and commits why it failed and when the next one is due.
+    /// Ends the attempt, and commits its error and the time of the next attempt.
     async fn fail(self, failure: &Unsettled) -> Result<(), String> {
         let Self { office, case, mut order, wasted, directory, .. } = self;
         let (now_ms, number, directory) =
@@ -294,7 +295,7 @@ impl Attempt<'_> {
     }
 }
 
-/// Whether the record names this attempt.
+/// Returns whether this is the attempt in the record.
 fn is_at(case: &Case, attempt: Option<u64>) -> bool {
     case.record.order.as_ref().is_some_and(|order| order.attempt == attempt)
 }

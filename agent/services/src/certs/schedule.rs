@@ -1,4 +1,5 @@
-//! Looks at the certificates after every change and at every deadline, and starts the jobs that the rules call for.
+//! The certificate reconcile loop. It runs after every change and at every deadline, and starts the
+//! jobs that are due.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,23 +19,24 @@ const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The longest time without a look, in milliseconds. Deadlines are by the wall clock, which may be set.
+/// Maximum interval between passes, in milliseconds. Deadlines use the wall clock, which may be
+/// stepped.
 const LOOK_EVERY_MS: u64 = 60_000;
 
-/// The loop that owns the jobs.
+/// The state of the reconcile loop, which owns the jobs.
 pub(super) struct Schedule {
     office: Arc<Office>,
     web: WebCertificate,
     jobs: Jobs,
-    /// The attempts that could have a permit, and since when.
+    /// The attempts that are eligible for a permit, and since when.
     unpermitted: BTreeMap<u64, u64>,
-    /// What the notice tells of.
+    /// The problems that the notice currently reports.
     troubled: BTreeSet<(String, CertState)>,
-    /// The earliest deadline of the present look, in milliseconds since 1970.
+    /// The earliest deadline found in the current pass, in Unix milliseconds.
     wake_ms: u64,
-    /// How many members were away at the last look.
+    /// Number of members that were offline in the last pass.
     away: usize,
-    /// When that number fell last, in milliseconds since 1970.
+    /// When that number last decreased, in Unix milliseconds.
     returned_ms: u64,
 }
 
@@ -51,7 +53,8 @@ impl Schedule {
             views.mark_unchanged();
             let (begun, fleet) = (Instant::now(), Arc::new(self.office.fleet()));
             let wake = self.look(&fleet, begun);
-            // With many certificates a look takes milliseconds, and leaves most of the time to other work.
+            // With many certificates a pass takes milliseconds, so sleep to leave most of the time
+            // to other work.
             if begun.elapsed() > Duration::from_millis(1) {
                 sleep((4 * begun.elapsed()).min(SECOND)).await;
             }
@@ -74,7 +77,7 @@ impl Schedule {
         }
     }
 
-    /// Starts what is due, and answers with when to look again.
+    /// Starts the jobs that are due, and returns the time of the next pass.
     fn look(&mut self, fleet: &Arc<Fleet>, begun: Instant) -> Instant {
         self.wake_ms = fleet.now_ms + LOOK_EVERY_MS;
         if std::mem::replace(&mut self.away, fleet.away.len()) > fleet.away.len() {
@@ -85,7 +88,7 @@ impl Schedule {
         let cases: Vec<_> = slots.filter_map(|slot| fleet.case(&slot)).collect();
         self.tend_pages(fleet, &cases);
         cases.iter().for_each(|case| self.tend(fleet, case));
-        // A node that has just started may not hold all records yet.
+        // A node that has just started may not have all records yet.
         if fleet.now_ms > fleet.started_ms + HOUR.as_millis() as u64 {
             self.jobs.offer(Job::Sweep, 0, || sweep(self.office.clone()));
         }
@@ -95,7 +98,7 @@ impl Schedule {
         wake
     }
 
-    /// Whether a moment has come. If not, the next look is at that moment at the latest.
+    /// Returns whether `at_ms` has passed. If not, schedules a pass for that time at the latest.
     fn has_come(&mut self, fleet: &Fleet, at_ms: u64) -> bool {
         if at_ms > fleet.now_ms {
             self.wake_ms = self.wake_ms.min(at_ms);
@@ -154,7 +157,8 @@ impl Schedule {
         }
     }
 
-    /// Gives the pages the certificates that are meant for them: valid ones first, and then those of a public CA.
+    /// Gives the web UI its configured certificates, preferring valid ones and then those from a
+    /// public CA.
     fn tend_pages(&mut self, fleet: &Arc<Fleet>, cases: &[Case]) {
         let meant = cases.iter().filter(|case| case.spec.web && is_usable(case));
         let meant = meant.filter_map(|case| Some((&case.slot, case.record.issued.as_ref()?)));
@@ -177,7 +181,7 @@ impl Schedule {
         });
     }
 
-    /// Tells what needs a person on this node.
+    /// Updates the notice about certificate problems on this node.
     fn give_notice(&mut self, fleet: &Fleet, cases: &[Case], holds: &Holds) {
         let of_orders = cases.iter().filter_map(|case| {
             let (state, why) = CertState::of_order(case, holds.get(&case.slot))?;
@@ -217,13 +221,13 @@ impl Schedule {
     }
 }
 
-/// Whether a certificate is turned on, and this node was given its key.
+/// Returns whether a certificate is enabled and this node is a recipient of its key.
 fn is_usable(case: &Case) -> bool {
     let issued = case.record.issued.as_ref();
     !case.spec.disable && issued.is_some_and(|issued| issued.key.nodes.contains(&case.fleet.me))
 }
 
-/// Does a job on one certificate.
+/// Runs one job on one certificate.
 async fn work(office: Arc<Office>, fleet: Arc<Fleet>, slot: Slot, job: Job) -> Done {
     let Some(case) = fleet.case(&slot) else { return Ok(SECOND) };
     match job {
@@ -233,7 +237,7 @@ async fn work(office: Arc<Office>, fleet: Arc<Fleet>, slot: Slot, job: Job) -> D
     }
 }
 
-/// Hands these certificates to the pages. One whose key is missing does not keep the others back.
+/// Installs these certificates in the web UI. A missing key for one does not block the others.
 async fn serve_pages(
     office: Arc<Office>,
     web: WebCertificate,
@@ -254,7 +258,7 @@ async fn serve_pages(
     done
 }
 
-/// Gives these attempts their permits, where the queue still allows it.
+/// Grants permits to these attempts, if the queue still allows it.
 async fn permit(office: Arc<Office>, account: Arc<str>, attempts: BTreeSet<u64>) -> Done {
     let permitted = office.commit(move |_, fleet| {
         let turns = fleet.queue(&account).into_iter();
@@ -265,7 +269,7 @@ async fn permit(office: Arc<Office>, account: Arc<str>, attempts: BTreeSet<u64>)
     permitted.await.map(|_| SECOND)
 }
 
-/// Removes the keys and the records that nobody needs any more.
+/// Removes unused keys and orphaned records.
 async fn sweep(office: Arc<Office>) -> Done {
     let fleet = office.fleet();
     let own = fleet.catalog.records.iter().filter(|(slot, _)| slot.node == Some(fleet.me));

@@ -1,7 +1,7 @@
-//! Where private keys and chains are kept.
+//! Storage for private keys and chains.
 //!
-//! Those of a node's own certificate lie in a file on that node, named by the key's id. Those of a shared one lie in
-//! its record, the key sealed for the named nodes.
+//! For a per-node certificate they are in a file on that node, named after the key id. For a shared
+//! certificate they are in its record, with the key sealed for the recipient nodes.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -21,23 +21,24 @@ use tokio::task::spawn_blocking;
 
 use super::x509;
 
-/// How old a file must be before it is removed: its record is written after it.
+/// Minimum age of an unreferenced file before it is removed, because its record is written after
+/// the file.
 const UNNAMED_KEPT: Duration = Duration::from_secs(600);
 
-/// A private key, and its chain once there is one, in PEM.
+/// A private key and its chain, in PEM.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Pair {
-    /// The key.
+    /// The private key.
     pub key: String,
-    /// The chain; empty before it is issued.
+    /// The chain; empty until the certificate is issued.
     pub chain: String,
 }
 
-/// The keys that this node has. Its errors are words for people.
+/// This node's store of certificate keys. Errors are user-facing messages.
 pub struct Vault {
     folder: PathBuf,
     replica: ReplicaHandle,
-    /// Keys are made one at a time, so that RSA leaves threads and processors to others.
+    /// Serializes key generation, so that RSA does not occupy all threads and CPUs.
     making: Mutex<()>,
 }
 
@@ -51,7 +52,7 @@ impl Vault {
         spawn_blocking(move || x509::generate(kind)).await.map_err(x509::unmade)?
     }
 
-    /// Keeps a pair, and answers with what belongs into the record.
+    /// Stores a key and chain, and returns the data to write to the record.
     pub async fn keep(&self, case: &Case<'_>, pair: Pair) -> Result<(Key, Material), String> {
         let (id, kind) = (x509::key_id(&pair.key)?, Some(case.spec.key_type));
         let key = Key { id, kind, nodes: case.recipients() };
@@ -75,7 +76,7 @@ impl Vault {
         Ok((key, Material { key: Some(sealed), chain: Some(chain) }))
     }
 
-    /// The pair of a key; `None` where this node does not have it.
+    /// Loads a key and its chain. Returns `None` if this node does not have the key.
     pub(super) async fn pair(&self, slot: &Slot, key: &Key) -> Result<Option<Pair>, String> {
         let (id, path) = (key.id.clone(), slot.path());
         if slot.node.is_some() {
@@ -90,7 +91,8 @@ impl Vault {
         self.replica.read(open).await.map_err(|error| error.to_string())
     }
 
-    /// Removes the files of all keys but these. A valid certificate stays: its record may be damaged.
+    /// Removes the files of all keys except `ids`. A valid certificate is kept anyway, because its
+    /// record may be damaged.
     pub(super) async fn retain(&self, ids: BTreeSet<String>, now_ms: u64) -> Result<(), String> {
         let sweep = move |folder: &Path| {
             for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
@@ -139,7 +141,7 @@ fn write(folder: &Path, id: &str, pair: &Pair) -> io::Result<()> {
 }
 
 fn read(folder: &Path, id: &str) -> io::Result<Option<Pair>> {
-    // Any member can write the id into a record.
+    // Validate the id, because any member can write it to a record.
     if id.len() != 32 || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(None);
     }

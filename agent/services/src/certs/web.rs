@@ -1,10 +1,10 @@
-//! The certificate of this node's pages.
+//! The TLS certificate of this node's web UI.
 //!
-//! Without another one the node makes its own: with an ECDSA key, since browsers refuse Ed25519, for
-//! its name and all its addresses. It is made anew when one is added, and a month before it ends.
-//! A certificate of the settings with `web=true` takes its place.
-//! Where the configuration names files, their certificate is used, also after they have changed. All
-//! this is looked at when somebody connects or asks, so an idle node does nothing for it.
+//! By default the node generates a self-signed certificate for its name and all its addresses, with
+//! an ECDSA key because browsers reject Ed25519. It is regenerated when an address is added, and a
+//! month before it expires. A certificate from the settings with `web=true` replaces it. If the
+//! configuration names certificate files, those are used, and reloaded when they change. All checks
+//! run lazily on a connection or request, so an idle node does no work.
 
 use std::fs;
 use std::io;
@@ -30,76 +30,77 @@ use tracing::{info, warn};
 use super::choice::Choice;
 use super::{vault, x509};
 
-/// Where the node keeps its own certificate and the key of it.
+/// Store metadata key of the self-signed certificate and its private key.
 pub const META_WEB: &str = "web";
 
-/// How long a certificate of our own is valid. Browsers take no longer ones (CA/Browser Forum,
-/// Baseline Requirements, section 6.3.2).
+/// Lifetime of a self-signed certificate. Browsers accept no longer ones (CA/Browser Forum Baseline
+/// Requirements, section 6.3.2).
 const LASTS: Duration = Duration::from_secs(397 * 24 * 3600);
 
-/// How long before its end a certificate of our own is made anew.
+/// Time before expiry at which a self-signed certificate is regenerated.
 const RENEWED_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// How long a look at names and files holds.
+/// Minimum interval between checks of the names and files.
 const LOOKED_FOR: Duration = Duration::from_secs(1);
 
-/// How long a clock that is behind the kept certificate is doubted: a host without a clock of its own
-/// starts in the past, and hears the time from the network soon. Until then the kept certificate stays, and
-/// with it the fingerprint that people know.
+/// Grace period for a clock that is behind the stored certificate. A host without a hardware clock
+/// boots in the past and soon gets the time from the network. Until then the stored certificate is
+/// kept, so its known fingerprint survives.
 const DOUBTED_FOR: Duration = Duration::from_secs(3600);
 
-/// What the node speaks over TLS (ALPN, RFC 7301).
+/// The ALPN protocols that the node offers (RFC 7301).
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
-/// The largest record of the certificate, in bytes.
+/// Maximum size of the stored certificate record, in bytes.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
 
-/// Where the certificate comes from.
+/// The source of the certificate.
 pub enum Source {
-    /// The node makes it, for the names and addresses that this returns, the node's name first.
+    /// Self-signed, for the names and addresses that the closure returns, with the node's name
+    /// first.
     Own(Box<dyn Fn() -> Vec<String> + Send + Sync>),
-    /// Files in PEM: the certificate with those that lead to its authority, and its key.
+    /// PEM files with the certificate chain and its key.
     Files {
-        /// The certificates.
+        /// Path of the certificate chain.
         certificate: PathBuf,
-        /// The key.
+        /// Path of the private key.
         key: PathBuf,
     },
 }
 
-/// Why there is no certificate.
+/// An error that prevents loading or generating the certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
-    /// A file cannot be read, or holds no certificate or no key.
+    /// A file cannot be read, or contains no certificate or key.
     #[error("{}: {cause}", .file.display())]
     File {
         /// The file.
         file: PathBuf,
-        /// Why.
+        /// The cause.
         cause: String,
     },
-    /// The key is not that of the certificate, or of a kind that TLS does not take.
+    /// The key does not match the certificate, or its type is not supported for TLS.
     #[error("the certificate cannot be used: {0}")]
     Unfit(#[from] rustls::Error),
-    /// The certificate could not be made.
+    /// The certificate could not be generated.
     #[error("no certificate can be made: {0}")]
     Unmade(#[from] rcgen::Error),
-    /// The new certificate could not be kept.
+    /// The new certificate could not be stored.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
 /// The certificate that is in use.
 pub struct Current {
-    /// What TLS needs of it.
+    /// The TLS configuration that serves it.
     pub config: Arc<ServerConfig>,
     /// The SHA-256 of the certificate, as browsers show it: `AB:CD:...`.
     pub fingerprint: String,
-    /// When it ends, in milliseconds since 1970; 0 where that cannot be read.
+    /// Expiry in Unix milliseconds, or 0 if it cannot be parsed.
     pub expires_ms: u64,
 }
 
-/// The certificate, as it is now. Cheap to clone; clones share it.
+/// The provider of the web UI's current certificate. Cheap to clone; clones share state.
 #[derive(Clone)]
 pub struct WebCertificate(Arc<Shared>);
 
@@ -108,23 +109,24 @@ struct Shared {
     store: Store,
     clock: Clock,
     state: Mutex<State>,
-    /// The certificate that the settings give the pages.
+    /// The certificate that the settings assign to the web UI.
     given: watch::Sender<Option<Arc<Current>>>,
 }
 
 #[derive(Default)]
 struct State {
     current: Option<Arc<Current>>,
-    /// The names or the versions of the files that `current` was made of.
+    /// The names, or the file versions, from which `current` was built.
     made_of: Vec<String>,
     looked: Option<Instant>,
-    /// The own certificate, as it is kept.
+    /// The stored self-signed certificate.
     kept: Option<Kept>,
-    /// The own certificate that is in use while the clock may be wrong, and since when.
+    /// A provisional self-signed certificate, used but not stored while the clock may be wrong, and
+    /// when it was created.
     doubted: Option<(Instant, Kept)>,
 }
 
-/// A certificate of our own.
+/// A self-signed certificate in its stored form.
 #[derive(Clone, Serialize, Deserialize)]
 struct Kept {
     #[serde(rename = "c")]
@@ -136,14 +138,15 @@ struct Kept {
 }
 
 impl WebCertificate {
-    /// The certificate from this source. `kept` is what [`META_WEB`] holds.
+    /// Creates a provider for `source`. `kept` is the stored value of [`META_WEB`].
     pub fn new(source: Source, kept: Option<&Vec<u8>>, store: Store, clock: Clock) -> Self {
         let kept = kept.and_then(|kept| codec::decode(kept, KEPT_BYTES_MAX).ok());
         let state = Mutex::new(State { kept, ..State::default() });
         Self(Arc::new(Shared { source, store, clock, state, given: watch::Sender::default() }))
     }
 
-    /// Uses these pairs for new connections, in place of the node's own. Open connections go on.
+    /// Uses these certificates instead of the self-signed one for new connections. Open connections
+    /// are not affected.
     pub(super) fn replace(&self, pairs: &[vault::Pair]) -> Result<(), String> {
         let mut all = Vec::new();
         for pair in pairs {
@@ -155,15 +158,15 @@ impl WebCertificate {
         Ok(())
     }
 
-    /// Goes back to the node's own certificate.
+    /// Reverts to the self-signed certificate.
     pub(super) fn withdraw(&self) {
         self.0.given.send_replace(None);
     }
 
-    /// The certificate as it is now. Where a new one cannot be had, the last one goes on.
+    /// Returns the current certificate. If a refresh fails, the previous one stays in use.
     ///
     /// # Errors
-    /// [`CertificateError`], where there was none before.
+    /// [`CertificateError`] if there is no previous certificate.
     pub async fn current(&self) -> Result<Arc<Current>, CertificateError> {
         if let (Source::Own(_), Some(given)) = (&self.0.source, &*self.0.given.borrow()) {
             return Ok(given.clone());
@@ -190,7 +193,7 @@ impl WebCertificate {
             Source::Own(names) => names(),
             Source::Files { certificate, key } => vec![version(certificate)?, version(key)?],
         };
-        // An address that has gone, and may come back, is no reason for a new fingerprint.
+        // Removing an address, which may come back, does not justify a new fingerprint.
         let is_for = |had: &[String]| made_of.iter().all(|name| had.contains(name));
         let holds = |current: &Current| match &self.0.source {
             Source::Own(_) => is_for(&state.made_of) && is_fresh(current.expires_ms, now_ms),
@@ -250,19 +253,20 @@ impl WebCertificate {
     }
 }
 
-/// Whether a certificate of our own need not be made anew.
+/// Returns whether a self-signed certificate can stay in use.
 fn is_fresh(expires_ms: u64, now_ms: u64) -> bool {
     let is_old = now_ms.saturating_add(RENEWED_BEFORE.as_millis() as u64) >= expires_ms;
     !is_old && !is_of_later(expires_ms, now_ms)
 }
 
-/// Whether a certificate of our own ends later than any that is made now. Either the clock was ahead when
-/// it was made, and browsers do not take it yet, or the clock is behind now.
+/// Returns whether a self-signed certificate expires later than one generated now would. Either the
+/// clock was ahead when it was generated, so browsers do not accept it yet, or the clock is behind
+/// now.
 fn is_of_later(expires_ms: u64, now_ms: u64) -> bool {
     expires_ms > now_ms.saturating_add(LASTS.as_millis() as u64)
 }
 
-/// Makes a certificate for these names and addresses, signed by its own key.
+/// Generates a self-signed certificate for these names and addresses.
 fn make(names: &[String], now_ms: u64) -> Result<Kept, rcgen::Error> {
     let mut parameters = CertificateParams::new(names)?;
     let name = names.first().cloned().unwrap_or_default();
@@ -270,7 +274,7 @@ fn make(names: &[String], now_ms: u64) -> Result<Kept, rcgen::Error> {
     parameters.distinguished_name.push(DnType::CommonName, name);
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    // The clock of a browser may be behind.
+    // Backdate by a day, because a browser's clock may be behind.
     const DAY_MS: u64 = 24 * 3600 * 1000;
     let (year, month, first) = day(now_ms.saturating_sub(DAY_MS));
     parameters.not_before = rcgen::date_time_ymd(year, month, first);
@@ -289,7 +293,7 @@ fn expires_ms(certificate: &[u8]) -> Option<u64> {
     Some(x509::leaf(certificate).ok()?.until_ms)
 }
 
-/// The year, the month and the day of this time.
+/// Returns the year, month and day of a Unix time in milliseconds.
 fn day(ms: u64) -> (i32, u8, u8) {
     let text = rfc3339(ms);
     let part = |from: usize, to: usize| text.get(from..to).and_then(|part| part.parse().ok());
@@ -297,7 +301,7 @@ fn day(ms: u64) -> (i32, u8, u8) {
     (part(0, 4).into(), part(5, 7) as u8, part(8, 10) as u8)
 }
 
-/// What tells one content of a file from the next.
+/// Returns a string that changes whenever the file's content does.
 fn version(file: &Path) -> Result<String, CertificateError> {
     let found = fs::metadata(file).map_err(|error| unreadable(file, &error))?;
     Ok(format!("{}-{}-{}.{}", found.ino(), found.len(), found.mtime(), found.mtime_nsec()))
@@ -322,7 +326,7 @@ fn read(certificate: &Path, key: &Path) -> Result<Pair, CertificateError> {
     Ok((chain, key))
 }
 
-/// What TLS needs of these pairs. The first one is the main one.
+/// Builds the TLS configuration for these certificates. The first is the default.
 fn used(pairs: Vec<Pair>) -> Result<Current, CertificateError> {
     let first = pairs.first().and_then(|(chain, _)| chain.first()).map(|it| it.to_vec());
     let (first, mut all) = (first.unwrap_or_default(), Vec::new());

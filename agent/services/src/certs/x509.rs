@@ -1,4 +1,5 @@
-//! Keys, requests and certificates (RFC 5280), as texts in PEM. Errors are words for people.
+//! Keys, certificate requests and certificates (RFC 5280) as PEM strings. Errors are user-facing
+//! messages.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,10 +15,10 @@ use x509_parser::error::X509Error;
 use x509_parser::prelude::{GeneralName, ParsedExtension, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
-/// How many certificates a chain may have.
+/// Maximum number of certificates in a chain.
 const CHAIN_MAX: usize = 10;
 
-/// Makes a private key, in PKCS #8. An RSA key takes up to seconds.
+/// Generates a PKCS #8 private key. An RSA key can take seconds.
 pub fn generate(kind: KeyType) -> Result<String, String> {
     let ecdsa = |curve| Ok(KeyPair::generate_for(curve).map_err(unmade)?.serialize_pem());
     let bits = match kind {
@@ -31,7 +32,7 @@ pub fn generate(kind: KeyType) -> Result<String, String> {
     Ok(pem("PRIVATE KEY", key.to_pkcs8_der().map_err(unmade)?.as_bytes()))
 }
 
-/// The id of a private key: the first half of the SHA-256 of its public key.
+/// Returns the id of a private key: the first half of the SHA-256 of its public key.
 pub fn key_id(key: &str) -> Result<String, String> {
     let der = PrivateKeyDer::from_pem_slice(key.as_bytes());
     let der = der.map_err(|_| "the key is no private key in PEM, or it has a password")?;
@@ -46,7 +47,7 @@ fn id_of(public_key: &[u8]) -> String {
     HEXLOWER.encode(&Sha256::digest(public_key)[..16])
 }
 
-/// A certificate request (RFC 2986), in DER.
+/// Builds a certificate signing request (RFC 2986), in DER.
 pub(super) fn request(key: &str, names: &[String]) -> Result<Vec<u8>, String> {
     let mut parameters = CertificateParams::new(names).map_err(unmade)?;
     parameters.distinguished_name = DistinguishedName::new();
@@ -54,18 +55,18 @@ pub(super) fn request(key: &str, names: &[String]) -> Result<Vec<u8>, String> {
     Ok(request.map_err(unmade)?.der().to_vec())
 }
 
-/// A leaf and the certificates after it, which belong to a key and to each other.
+/// A certificate chain that has been checked against its private key.
 pub struct Chain {
-    /// What the leaf says.
+    /// The parsed leaf certificate.
     pub leaf: Leaf,
-    /// The type of its key, or the nearest one that peerage makes.
+    /// The type of its key, or the closest type that peerage generates.
     pub key_type: KeyType,
-    /// The certificates, and nothing else.
+    /// The chain in PEM, with anything other than certificates removed.
     pub pem: String,
 }
 
 impl Chain {
-    /// Reads a chain, and checks it against its key.
+    /// Parses a chain, and verifies its signatures and that the leaf matches `key`.
     pub fn checked(chain: &str, key: &str) -> Result<Self, String> {
         let all = certificates(chain)?;
         let parsed = all.iter().map(|der| parse(der)).collect::<Result<Vec<_>, _>>()?;
@@ -92,14 +93,14 @@ impl Chain {
     }
 }
 
-/// The certificates in a text; at least one.
+/// Parses the certificates in a PEM string. There must be at least one.
 pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let all = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>().ok();
     all.filter(|all| (1..=CHAIN_MAX).contains(&all.len()))
         .ok_or_else(|| format!("1 to {CHAIN_MAX} certificates in PEM were expected"))
 }
 
-/// What a certificate in DER says.
+/// Parses the relevant fields of a DER certificate.
 pub fn leaf(der: &[u8]) -> Result<Leaf, String> {
     let certificate = parse(der)?;
     let (mut names, mut renewal_id) = (BTreeSet::new(), None);
@@ -130,7 +131,7 @@ pub fn leaf(der: &[u8]) -> Result<Leaf, String> {
     })
 }
 
-/// The SHA-256 of a certificate in DER, as browsers show it: `AB:CD:...`.
+/// Returns the SHA-256 of a DER certificate as browsers show it: `AB:CD:...`.
 pub fn fingerprint(der: &[u8]) -> String {
     Vec::from_iter(Sha256::digest(der).iter().map(|byte| format!("{byte:02X}"))).join(":")
 }

@@ -1,4 +1,4 @@
-//! Reads DNS as a CA does: at the authoritative servers, where no cache hides a change.
+//! Resolves names as a CA does: at the authoritative servers, so that no cache hides a change.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,15 +18,17 @@ use super::transport::exchange;
 
 const PORT: u16 = 53;
 
-/// How long a server may take, and after how long the next one is asked as well.
+/// Timeout for one query. The next constant is the delay before the next server is queried in
+/// parallel.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const NEXT_SERVER_AFTER: Duration = Duration::from_millis(200);
 
-/// How many name servers of a zone are asked, and how many CNAMEs in a row are followed.
+/// Maximum number of a zone's name servers that are queried. The next constant limits the length of
+/// a CNAME chain.
 const SERVERS_MAX: usize = 16;
 const CNAMES_MAX: usize = 8;
 
-/// Why DNS gave no records.
+/// An error from a DNS lookup.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DnsError {
     #[error(
@@ -41,12 +43,14 @@ pub(super) enum DnsError {
     Loop,
 }
 
-/// The name servers of a plugin. It remembers delegations, so it is made anew for each use.
+/// A resolver that uses a plugin's name servers. It caches delegations, so create a new one for
+/// each use.
 pub(super) struct Dns {
     /// Never empty.
     resolvers: Vec<SocketAddr>,
     nameservers: Vec<SocketAddr>,
-    /// The servers of each name that was asked for NS; none where no zone begins there.
+    /// The servers for each name whose NS records were queried. Empty if the name is not a zone
+    /// apex.
     zones: Mutex<BTreeMap<Name, Vec<SocketAddr>>>,
 }
 
@@ -60,12 +64,12 @@ impl Dns {
         Self { resolvers, nameservers: plugin.nameservers.clone(), zones: Mutex::default() }
     }
 
-    /// Takes these servers as the authoritative ones.
+    /// Uses these servers as the authoritative ones.
     pub(super) fn with_nameservers(self, nameservers: Vec<SocketAddr>) -> Self {
         Self { nameservers, ..self }
     }
 
-    /// The name at the end of all CNAMEs, and its records of this type.
+    /// Follows CNAMEs, and returns the final name with its records of this type.
     pub(super) async fn follow(
         &self,
         name: &Name,
@@ -75,7 +79,8 @@ impl Dns {
         for _ in 0..=CNAMES_MAX {
             let servers = self.servers_of(&name).await;
             let reply = match query_any(&servers, &name, kind).await {
-                // A CNAME may leave the plugin's servers, and a firewall may allow only the resolvers.
+                // A CNAME may point outside the plugin's servers, and a firewall may allow only the
+                // resolvers.
                 Err(error @ (DnsError::NotServed(_) | DnsError::Silent(..)))
                     if servers != self.resolvers =>
                 {
@@ -91,7 +96,7 @@ impl Dns {
         Err(DnsError::Loop)
     }
 
-    /// The addresses of a host, IPv6 first as a CA prefers them; at least one.
+    /// Resolves a host to at least one address, IPv6 first as a CA prefers.
     pub(super) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
         if let Ok(ip) = host.parse() {
             return Ok(vec![ip]);
@@ -109,7 +114,7 @@ impl Dns {
         Ok(addresses)
     }
 
-    /// The authoritative servers of a name, or the resolvers where none is found.
+    /// Returns the authoritative servers for a name, or the resolvers if none is found.
     pub(super) async fn servers_of(&self, name: &Name) -> Vec<SocketAddr> {
         if !self.nameservers.is_empty() {
             return self.nameservers.clone();
@@ -128,10 +133,11 @@ impl Dns {
         self.resolvers.clone()
     }
 
-    /// The servers to ask for a zone; none where no zone begins at this name.
+    /// Returns the servers to query for a zone. Empty if the name is not a zone apex.
     async fn delegation(&self, zone: &Name) -> Vec<SocketAddr> {
         let hosts = match query_any(&self.resolvers, zone, RecordType::NS).await {
-            // This resolver is an authoritative server, and could not resolve the names of the others.
+            // This resolver is an authoritative server, and could not resolve the other servers'
+            // names.
             Ok(reply) if reply.authoritative && !reply.recursion_available => {
                 return self.resolvers.clone();
             }
@@ -155,7 +161,7 @@ impl Dns {
     }
 }
 
-/// Asks one server. A name that does not exist is a reply without records.
+/// Queries one server. NXDOMAIN is returned as a reply without records.
 pub(super) async fn query(
     server: SocketAddr,
     name: &Name,
@@ -183,7 +189,7 @@ pub(super) async fn query(
     }
 }
 
-/// The first good reply of these servers, of which there is at least one.
+/// Returns the first successful reply from `servers`, which must not be empty.
 async fn query_any(
     servers: &[SocketAddr],
     name: &Name,
@@ -200,14 +206,14 @@ async fn query_any(
     }
 }
 
-/// The answers of a reply that have this name and type.
+/// Returns the answer records that have this name and type.
 pub(super) fn records(reply: &Message, name: &Name, kind: RecordType) -> Vec<RData> {
     let matching =
         reply.answers.iter().filter(|one| one.name == *name && one.record_type() == kind);
     matching.map(|record| record.data.clone()).collect()
 }
 
-/// A name and its parents, without the root.
+/// Returns a name and its ancestors, excluding the root.
 pub(super) fn ancestry(name: &Name) -> Vec<Name> {
     (1..=name.iter().count()).rev().map(|labels| name.trim_to(labels)).collect()
 }
@@ -219,22 +225,22 @@ pub(super) fn parse_name(text: &str) -> Result<Name, String> {
     Ok(name)
 }
 
-/// The name at which a CA looks for the TXT record of a domain.
+/// Returns the name at which a CA looks up a domain's TXT record.
 pub(super) fn challenge_name(domain: &str) -> Result<Name, String> {
     parse_name(&format!("_acme-challenge.{domain}"))
 }
 
-/// A name without its final dot.
+/// Formats a name in lowercase without the trailing dot.
 pub(super) fn shown(name: &Name) -> String {
     name.to_lowercase().to_ascii().trim_end_matches('.').to_owned()
 }
 
-/// A code as name servers write it in their logs, such as `SERVFAIL`.
+/// Formats a code as name servers log it, such as `SERVFAIL`.
 pub(super) fn mnemonic(code: impl std::fmt::Debug) -> String {
     format!("{code:?}").to_uppercase()
 }
 
-/// The servers of a `resolv.conf`; the local one where it names none, as for the C library.
+/// Parses the name servers from a `resolv.conf`. Defaults to localhost, like the C library.
 pub(super) fn resolvers_in(file: &str) -> Vec<SocketAddr> {
     let server = |line: &str| {
         let address = line.strip_prefix("nameserver")?.split_whitespace().next()?;

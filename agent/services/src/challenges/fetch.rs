@@ -1,6 +1,6 @@
-//! Asks one address for an http-01 challenge as a CA does (RFC 8555, section 8.3).
+//! Fetches an http-01 challenge from one address as a CA does (RFC 8555, section 8.3).
 //!
-//! The address may be any server in this node's networks, so no message quotes a body.
+//! The address may be any server in this node's networks, so no message quotes a response body.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -25,10 +25,10 @@ const BODY_BYTES_MAX: usize = 1024;
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 
-/// How many addresses of a name are asked.
+/// Maximum number of addresses tried for one name.
 pub(super) const ADDRESSES_MAX: usize = 32;
 
-/// Why a check did not pass.
+/// The reason why a pre-flight check failed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Fault {
     #[error("not checked: this node has no IPv6 route to it")]
@@ -44,12 +44,12 @@ impl<T: Into<String>> From<T> for Fault {
 }
 
 enum Served {
-    /// The body; empty where it is too long or breaks off.
+    /// The response body. Empty if it is too long or truncated.
     Body(Bytes),
     Redirect(String),
 }
 
-/// Checks that an address serves the key authorization. The caller bounds the time.
+/// Checks that an address serves the key authorization. The caller must apply a timeout.
 pub(super) async fn fetch(
     dns: &Dns,
     address: SocketAddr,
@@ -144,7 +144,7 @@ fn endpoint(url: &Uri) -> (&str, u16) {
     (url.host().unwrap_or_default().trim_matches(['[', ']']), url.port_u16().unwrap_or(usual))
 }
 
-/// Where a `Location` leads from a URL; `None` unless that is http or https.
+/// Resolves a `Location` header against a URL. Returns `None` unless the result is http or https.
 pub(super) fn redirected(from: &Uri, location: &str) -> Option<Uri> {
     let (scheme, authority, path) = (from.scheme_str()?, from.authority()?, from.path());
     let url = match location {

@@ -1,6 +1,8 @@
-//! The leases under which this node answers http-01. A listener or a file exists only while a lease needs it.
+//! The leases under which this node serves http-01 challenges. A listener or file exists only while
+//! a lease needs it.
 //!
-//! A lease does not depend on the connection to the node that asked for it: the CA may be on its way already.
+//! A lease survives the loss of the connection to the requesting node, because the CA may already
+//! be validating.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -19,28 +21,29 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::listener::{Answers, Listener};
 
-/// How long a lease outlasts the pre-flight: the time that the CA has to validate.
+/// Time that a lease lasts beyond the pre-flight check, for the CA to validate.
 pub(super) const VALIDATION_MAX: Duration = Duration::from_secs(300);
 
-/// How many leases a node grants in all, and to one member.
+/// Maximum number of leases in total. The next constant is the limit per member.
 const LEASES_MAX: usize = 1024;
 pub(super) const LEASES_EACH_MAX: usize = 256;
 
-/// How many files a lease holds: those of an order, and of one that replaces it.
+/// Maximum number of files per lease: enough for an order and its replacement.
 const FILES_MAX: usize = 2 * NAMES_MAX;
 
-/// How many closed leases are remembered.
+/// Number of closed leases that are remembered.
 const CLOSED_MAX: usize = 64;
 
-/// How long the hands may take for a port or a file.
+/// Timeout for the helper to open a port or write a file.
 const HANDS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The member that asked for a lease, and its number for it.
+/// The member that requested a lease, and the id that it chose.
 type LeaseId = (NodeId, u64);
 
 pub(super) struct Leases {
     hands: Hands,
-    /// Held while ports and files change, so that a lease that ends cannot undo the work of one that begins.
+    /// Held while ports and files change, so that an ending lease cannot undo the work of a new
+    /// one.
     table: Mutex<Table>,
     changed: Notify,
 }
@@ -50,7 +53,7 @@ struct Table {
     /// Oldest first.
     leases: Vec<Lease>,
     listeners: BTreeMap<Place, Listener>,
-    /// Each question has its own stream, so a close can overtake its lease.
+    /// Recently closed leases. Each request has its own stream, so a close can overtake its lease.
     closed: VecDeque<LeaseId>,
 }
 
@@ -63,7 +66,7 @@ struct Lease {
     until: Instant,
 }
 
-/// Where a node answers.
+/// The way in which a node serves challenges.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     Standalone,
@@ -76,7 +79,7 @@ impl Leases {
         Self { hands, table: Mutex::default(), changed: Notify::new() }
     }
 
-    /// Begins or renews a lease, and writes the files of the tokens if the plugin has a webroot.
+    /// Creates or renews a lease, and writes the token files if the plugin uses a webroot.
     pub(super) async fn grant(
         &self,
         id: LeaseId,
@@ -123,7 +126,8 @@ impl Leases {
         Ok(())
     }
 
-    /// Removes files from the plugin's webroot, also those that an earlier start of the agent wrote.
+    /// Removes token files from the plugin's webroot, including those written by an earlier run of
+    /// the agent.
     pub(super) async fn withdraw(&self, plugin: &Plugin, tokens: Vec<String>) {
         let Method::Webroot { path } = &plugin.method else { return };
         let (mut table, place) = (self.table.lock().await, Place::Webroot(path.clone()));
@@ -142,7 +146,7 @@ impl Leases {
         self.end(&mut table, |lease| lease.id == id).await;
     }
 
-    /// Ends each lease at its time. It never returns.
+    /// Ends each lease when it expires. Never returns.
     pub(super) async fn expire(&self) {
         loop {
             let mut table = self.table.lock().await;
@@ -161,7 +165,7 @@ impl Leases {
             let Lease { place, mut files, .. } = table.leases.remove(index);
             table.tell_listeners();
             if let Place::Webroot(root) = &place {
-                // A node that took the order over needs the same files.
+                // Keep files that a node which took over the order still needs.
                 files.retain(|token| table.at(&place).all(|lease| !lease.files.contains(token)));
                 self.remove_files(root, &Vec::from_iter(files)).await;
             } else if table.at(&place).count() == 0
@@ -184,11 +188,11 @@ impl Leases {
         Ok(Some(Listener::start(socket, matches!(place, Place::Proxy(_)))))
     }
 
-    /// Tells whether all files are gone.
+    /// Removes the files of these tokens. Returns whether all were removed.
     async fn remove_files(&self, root: &Path, tokens: &[String]) -> bool {
         for token in tokens {
             if let Err(why) = self.set_file(root, token.clone(), None).await {
-                // This is usual on a node that does not allow the webroot.
+                // This is expected on a node that does not allow the webroot.
                 tracing::debug!("a challenge is not removed from {}: {why}", root.display());
                 return false;
             }

@@ -1,6 +1,7 @@
-//! The port that a CA asks for http-01. It answers any token for the leased hosts, and serves nothing else.
+//! The http-01 listener. It responds to any token for the leased hosts, and serves nothing else.
 //!
-//! The answer follows from the token and the account's thumbprint, so a node need not learn the token in time.
+//! The response is computed from the token and the account's thumbprint, so a node need not know
+//! the token in advance.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -22,23 +23,24 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-/// How many connections are open. One more ends the oldest, so idle strangers cannot keep the CA out.
+/// Maximum number of open connections. A new one evicts the oldest, so idle clients cannot lock the
+/// CA out.
 pub(super) const CONNECTIONS_MAX: usize = 128;
 
-/// How long a connection lasts, and how long its request may be.
+/// Maximum lifetime of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
 
-/// How long to wait after `accept` failed, as it does without free descriptors.
+/// Delay after a failed `accept`, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The hosts of one lease, and the account that they are proved for.
+/// The hosts of one lease, and the thumbprint of the account that validates them.
 pub(super) struct Answers {
     pub(super) hosts: Vec<String>,
     pub(super) thumbprint: String,
 }
 
-/// The answers of all leases on a port, oldest first.
+/// The host sets of all leases on a port, oldest first.
 type Leased = Vec<Arc<Answers>>;
 
 pub(super) struct Listener {
@@ -59,7 +61,7 @@ impl Listener {
         self.leased.send_replace(leased);
     }
 
-    /// Returns when the port is free.
+    /// Stops the listener and waits until the port is released.
     pub(super) async fn stop(self) {
         self.task.abort();
         let _ = self.task.await;
@@ -93,7 +95,7 @@ async fn serve(stream: TcpStream, leased: watch::Receiver<Leased>, is_proxied: b
         .keep_alive(false)
         .max_buf_size(REQUEST_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
-    // Strangers use this port, and their mistakes need no line in the log.
+    // Anyone can connect to this port, so client errors are not logged.
     let _ = timeout(CONNECTION_TIMEOUT, connection).await;
 }
 
@@ -105,7 +107,8 @@ fn answer(request: &Request<Incoming>, leased: &Leased, is_proxied: bool) -> Opt
     let authority = Authority::try_from(request.headers().get(HOST)?.as_bytes()).ok()?;
     let host = authority.host().trim_matches(['[', ']', '.']);
     let named = leased.iter().rfind(|lease| lease.hosts.iter().any(|ours| is_same(ours, host)));
-    // A proxy may put its upstream into `Host`. The answer is still clear while one account orders.
+    // A proxy may put its upstream into `Host`. The response is still unambiguous if all leases
+    // belong to one account.
     let is_sole =
         |one: &&Arc<Answers>| leased.iter().all(|other| other.thumbprint == one.thumbprint);
     let lease = named.or_else(|| leased.last().filter(|one| is_proxied && is_sole(one)))?;

@@ -1,8 +1,9 @@
-//! Shows a CA that the Data Center controls a name (RFC 8555, section 8), and checks that before the CA does.
+//! ACME challenges (RFC 8555, section 8): proves to a CA that the cluster controls a name, and runs
+//! a pre-flight check before the CA validates.
 //!
-//! A name may point to any node, so the node that orders asks all members to answer http-01 under a lease. It
-//! writes the records of dns-01 itself. A member acts by its own copy of the plugin: a question brings no path, no
-//! port and no name server. Without a lease there is no listener and no timer.
+//! A name may point to any node, so the ordering node asks all members to serve http-01 under a
+//! lease. It writes dns-01 records itself. A member acts only on its own copy of the plugin: a
+//! request carries no path, port or name server. Without a lease there is no listener and no timer.
 
 mod dns;
 mod fetch;
@@ -39,20 +40,21 @@ pub use proof::Proof;
 
 const KIND: StreamKind = StreamKind::Challenge;
 
-/// How many questions of peers are served at once, and how many of them are pre-flights.
+/// Maximum number of concurrent peer requests. The next constant limits the pre-flight checks among
+/// them.
 const SESSIONS_MAX: usize = 128;
 const CHECKS_MAX: usize = 8;
 
-/// How long a question or a reply may travel.
+/// Timeout for transferring a request or a reply.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a node waits for a plugin that a question has overtaken.
+/// Timeout for a plugin's settings to arrive if a request overtook them.
 const PLUGIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long to wait before a busy peer is asked again.
+/// Delay before a busy peer is asked again.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Proves names for this node, and helps other members to prove theirs. Cheap to clone.
+/// Solves challenges for this node's orders, and helps other members with theirs. Cheap to clone.
 #[derive(Clone)]
 pub struct Prover {
     membership: Arc<Membership>,
@@ -62,13 +64,14 @@ pub struct Prover {
 }
 
 impl Prover {
-    /// A prover without leases. They expire only while [`serve`](Self::serve) runs.
+    /// Creates a prover without leases. Leases expire only while [`serve`](Self::serve) runs.
     pub fn new(membership: Arc<Membership>, hands: Hands) -> Self {
         let leases = Arc::new(Leases::new(hands.clone()));
         Self { membership, hands, leases, checks: Arc::new(Semaphore::new(CHECKS_MAX)) }
     }
 
-    /// Serves sessions of kind [`StreamKind::Challenge`] and ends expired leases, until it is dropped.
+    /// Serves sessions of kind [`StreamKind::Challenge`] and ends expired leases, until the future
+    /// is dropped.
     pub async fn serve(&self, sessions: &mut mpsc::Receiver<Session>) {
         let serving = async {
             let mut tasks = JoinSet::new();
@@ -84,10 +87,11 @@ impl Prover {
         tokio::join!(serving, self.leases.expire());
     }
 
-    /// Begins a proof. For http-01 the members answer from now on, so call it before the order is placed.
+    /// Begins a proof. For http-01 the members start serving now, so call this before placing the
+    /// order.
     ///
     /// # Errors
-    /// The plugin cannot prove these names from this node, or no node can answer.
+    /// If the plugin cannot prove these names from this node, or no node can serve the challenges.
     pub async fn open(&self, claim: Claim) -> Result<Proof, String> {
         Proof::open(self.clone(), self.plugin(&claim.plugin)?, claim).await
     }
@@ -97,7 +101,7 @@ impl Prover {
         let Ok(Ok(Some(frame))) = reading.await else { return };
         let roster = self.membership.roster();
         let is_accepted = roster.is_current(&from) && roster.may_accept(&from);
-        // An error of the stream means that the asker has gone.
+        // A stream error means that the requester has gone away.
         let reply = match Question::decode(&frame) {
             Ok(question) if is_accepted => self.reply(from, question).await,
             Ok(_) => Reply::Refused("the node that orders is no accepted member".into()),
@@ -140,7 +144,7 @@ impl Prover {
         Ok(Reply::Done)
     }
 
-    /// Asks a member, which may be this node. A peer that gives no reply in time has refused.
+    /// Sends a request to a member, which may be this node. A timeout counts as a refusal.
     async fn ask(&self, node: NodeId, question: &Question, patience: Duration) -> Reply {
         if node == self.membership.me {
             return self.reply(node, question.clone()).await;
@@ -184,7 +188,7 @@ fn not_for_this_node(plugin: &str) -> String {
     format!("the plugin {plugin} is not for this node: see its fields `nodes` and `disable`")
 }
 
-/// The name without the `*.` of a wildcard.
+/// Strips the `*.` of a wildcard name.
 fn domain_of(name: &str) -> &str {
     name.strip_prefix("*.").unwrap_or(name)
 }

@@ -1,5 +1,5 @@
-//! What this node sees when it looks for challenges as a CA would. A failed validation counts against the CA's
-//! limits, and a failed pre-flight does not.
+//! The pre-flight check: looks up challenges from this node as a CA would. A failed validation
+//! counts against the CA's rate limits, but a failed pre-flight check does not.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -16,17 +16,17 @@ use super::fetch::{ADDRESSES_MAX, Fault, fetch};
 use super::transport::lacks_route;
 use super::{Claim, domain_of};
 
-/// How long a node looks for all challenges, and how long it asks one address.
+/// Timeout for checking all challenges. The next constant is the timeout for one address.
 pub(super) const LOOK_TIMEOUT: Duration = Duration::from_secs(15);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How many names are looked at together.
+/// Maximum number of names checked concurrently.
 const NAMES_AT_ONCE: usize = 8;
 
-/// A target, and how its check ended.
+/// A checked target and its result.
 type Checked = (String, Result<(), Fault>);
 
-/// Looks once for each challenge.
+/// Checks each challenge once.
 pub(super) async fn look(
     plugin: &Plugin,
     claim: &Claim,
@@ -48,7 +48,7 @@ impl Look<'_> {
     async fn at(&self, challenge: &Challenge) -> Vec<Sighting> {
         let checking = async {
             let _turn = self.turns.acquire().await;
-            // The future is large, so a name that waits for its turn does not hold one.
+            // The future is large, so it is only allocated once the name has a permit.
             Box::pin(self.check(challenge)).await
         };
         let checked = timeout(LOOK_TIMEOUT, checking).await.unwrap_or_else(|_| {
@@ -106,7 +106,8 @@ impl Look<'_> {
         let servers = self.dns.servers_of(&place).await;
         let mut checked =
             join_all(servers.into_iter().map(|server| txt(server, &place, &value))).await;
-        // Most name servers have an address of each family, and one of them shows what they serve.
+        // Most name servers have both an IPv4 and an IPv6 address, and checking one of them is
+        // enough.
         if checked.iter().any(|(_, outcome)| outcome.is_ok()) {
             for (target, outcome) in checked.iter_mut().filter(|one| one.1 == Err(Fault::NoRoute)) {
                 (*target, *outcome) = (format!("{target} ({})", Fault::NoRoute), Ok(()));
@@ -115,12 +116,12 @@ impl Look<'_> {
         Ok(checked)
     }
 
-    /// Judges the nearest CAA records at or above a name (RFC 8659, section 3).
+    /// Evaluates the closest CAA records at or above a name (RFC 8659, section 3).
     async fn caa(&self, name: &str) -> Result<(), String> {
         for domain in ancestry(&parse_name(domain_of(name))?) {
             let found: Vec<_> = match self.dns.follow(&domain, RecordType::CAA).await {
                 Ok((_, found)) => found.into_iter().filter_map(caa_of).collect(),
-                // The servers of a private zone know nothing above it.
+                // The servers of a private zone do not serve its parents.
                 Err(DnsError::NotServed(_)) => break,
                 Err(error) => return Err(format!("{}: {error}", shown(&domain))),
             };

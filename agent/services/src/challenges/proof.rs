@@ -1,4 +1,4 @@
-//! One order's proof, as the node that orders leads it.
+//! The proof of control for one order, coordinated by the ordering node.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,26 +19,28 @@ use super::preflight::{LOOK_TIMEOUT, look};
 use super::records::Records;
 use super::{Claim, Prover, not_for_this_node};
 
-/// How long a peer may take to confirm a lease. It goes on without the asker after that.
+/// Timeout for a peer to confirm a lease. The peer continues to set it up after that.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a peer may take where the order does not need its reply.
+/// Timeout for a peer whose reply the order does not need.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// `publish` renews leases that are older than this.
 const RENEW_AFTER: Duration = Duration::from_secs(30);
 
-/// How many peers take part in the pre-flight, and among how many they are sought.
+/// Number of peers that take part in the pre-flight check. The next constant is the number of
+/// candidates that are tried.
 const VANTAGE_PEERS_MAX: usize = 2;
 const CANDIDATES_MAX: usize = 4;
 
-/// The pauses between the rounds of a pre-flight.
+/// Backoff between the rounds of a pre-flight check.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(4));
 
-/// How many refusals of nodes a message quotes.
+/// Maximum number of node refusals quoted in a message.
 const REFUSALS_SHOWN_MAX: usize = 3;
 
-/// A proof under way. If it is dropped without [`close`](Self::close), its leases expire by themselves.
+/// A proof in progress. If it is dropped without [`close`](Self::close), its leases expire on their
+/// own.
 pub struct Proof {
     prover: Prover,
     plugin: Plugin,
@@ -47,7 +49,7 @@ pub struct Proof {
     opened: Instant,
     /// For http-01: the last reply of each node that was asked for a lease.
     replies: Mutex<BTreeMap<NodeId, Reply>>,
-    /// For dns-01.
+    /// For dns-01: the TXT records.
     records: Option<Records>,
 }
 
@@ -80,10 +82,11 @@ impl Proof {
         Ok(proof)
     }
 
-    /// Makes the challenges visible. A second call does no harm.
+    /// Publishes the challenges. Idempotent.
     ///
     /// # Errors
-    /// No node can answer, or DNS was not changed. A part may be published: [`withdraw`](Self::withdraw) it.
+    /// If no node can serve them, or the DNS update fails. Some may be published, so call
+    /// [`withdraw`](Self::withdraw).
     pub async fn publish(&self, challenges: &[Challenge]) -> Result<(), String> {
         if let Some(Challenge { name, .. }) = challenges.iter().find(|one| !is_token(&one.token)) {
             return Err(format!("the CA's token for {name} is not base64url"));
@@ -99,8 +102,9 @@ impl Proof {
         self.lease(challenges).await
     }
 
-    /// Looks for the challenges from this node and two peers, until no fault is left that waiting may cure. No
-    /// round begins after `patience`; the last one may end up to 16 seconds later.
+    /// Checks the challenges from this node and two peers, until no failure remains that waiting
+    /// could fix. No round starts after the time limit; the last one may end up to 16 seconds
+    /// later.
     pub async fn check(&self, challenges: &[Challenge], patience: Duration) -> Vec<Finding> {
         let (deadline, mut round) = (Instant::now() + patience, 0);
         let mut peers = self.vantage_peers().await;
@@ -112,7 +116,8 @@ impl Proof {
             }
             sleep_until(deadline.min(Instant::now() + PAUSES.wait(round))).await;
             round += 1;
-            // A node may have restarted or got its port meanwhile. The next round tells the outcome.
+            // A node may have restarted or acquired its port in the meantime. The next round shows
+            // the outcome.
             if self.records.is_none() && round.is_power_of_two() && Instant::now() < deadline {
                 let _ = self.lease(challenges).await;
             }
@@ -130,7 +135,7 @@ impl Proof {
         }
     }
 
-    /// Ends the leases. DNS records stay unless they were withdrawn.
+    /// Ends the leases. DNS records remain unless they were withdrawn.
     pub async fn close(self) {
         let asked: Vec<_> = self.replies.lock().await.keys().copied().collect();
         self.ask_all(&asked, &Question::Close(self.id), SHORT_TIMEOUT).await;
@@ -150,21 +155,22 @@ impl Proof {
         Err(format!("no node can answer http-01 with the plugin {}: {why}", self.claim.plugin))
     }
 
-    /// The nodes that should answer http-01, in the order of their ids.
+    /// Returns the nodes that should serve http-01, sorted by id.
     fn answerers(&self) -> Vec<NodeId> {
         let mut nodes = self.prover.membership.members.alive();
         nodes.insert(self.prover.membership.me);
         nodes.into_iter().filter(|node| self.plugin.is_for(node)).collect()
     }
 
-    /// The tokens that need a file. A listener answers without knowing them.
+    /// Returns the tokens that need a webroot file. A listener does not need to know them.
     fn files(&self, challenges: &[Challenge]) -> Vec<String> {
         let is_webroot = matches!(self.plugin.method, Method::Webroot { .. });
         let filed = challenges.iter().filter(|one| is_webroot && is_token(&one.token));
         filed.map(|one| one.token.clone()).collect()
     }
 
-    /// The first peers that reply to an empty check. A real check may take long, so it would not show silence soon.
+    /// Returns the first peers that reply to an empty check. A real check can be slow, so it would
+    /// not detect an unresponsive peer quickly.
     async fn vantage_peers(&self) -> Vec<NodeId> {
         let membership = &self.prover.membership;
         let mut candidates = Vec::from_iter(membership.members.alive());
@@ -183,7 +189,7 @@ impl Proof {
         peers
     }
 
-    /// One round of the pre-flight. A peer that reports nothing is taken off the list.
+    /// Runs one round of the pre-flight check. A peer that reports nothing is removed from `peers`.
     async fn look_from(
         &self,
         peers: &mut Vec<NodeId>,
@@ -214,7 +220,7 @@ impl Proof {
         Question::Check { claim, challenges: challenges.to_vec() }
     }
 
-    /// Adds the refusals of nodes to the faults of HTTP, which they may have caused.
+    /// Appends the nodes' lease refusals to HTTP failures, which they may have caused.
     async fn explained(&self, mut findings: Vec<Finding>) -> Vec<Finding> {
         if let Some(refusals) = self.refusals().await {
             let of_http = findings.iter_mut().filter(|one| one.target.starts_with("http"));

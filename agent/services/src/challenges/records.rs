@@ -1,4 +1,4 @@
-//! The TXT records of dns-01: where they belong, and who writes them.
+//! Locates, adds and removes the TXT records for dns-01.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::net::SocketAddr;
@@ -21,13 +21,14 @@ use super::update::Primary;
 use super::{Claim, domain_of};
 use crate::approval;
 
-/// The records of one proof.
+/// The TXT records of one proof.
 pub(super) struct Records {
     writer: Writer,
     dns: Dns,
     alias: Option<String>,
     thumbprint: String,
-    /// Where the record of each domain and token was written. A hook may fail if it adds a value twice.
+    /// The name at which the record for each domain and token was written. Tracked because a hook
+    /// may fail if a value is added twice.
     written: Mutex<BTreeMap<(String, String), Name>>,
 }
 
@@ -37,7 +38,7 @@ enum Writer {
 }
 
 impl Records {
-    /// `None` for a plugin of http-01.
+    /// Creates the record writer for a plugin. Returns `None` for an http-01 plugin.
     pub(super) async fn of(
         membership: &Membership,
         hands: &Hands,
@@ -56,7 +57,8 @@ impl Records {
                 let key: String = secret(membership, &claim.plugin, "key", key).await?;
                 let addresses = addresses(membership, server, *server_port).await?;
                 let primary = Primary::new(addresses, key_name, key_algorithm, &key)?;
-                // A resolver that is asked before the record exists would cache its absence.
+                // Query the primary directly: a resolver asked before the record exists would cache
+                // its absence.
                 let dns = Dns::of(plugin).await.with_nameservers(primary.addresses.clone());
                 (Writer::Update(primary), dns)
             }
@@ -108,7 +110,8 @@ impl Records {
         match self.dns.follow(&name, RecordType::CNAME).await {
             Ok((target, _)) => Ok(target),
             Err(error @ DnsError::Loop) => Err(format!("{}: {error}", shown(&name))),
-            // Most names have no CNAME, and a node that cannot read DNS may still write it.
+            // Most names have no CNAME, and a node that cannot query DNS may still be able to
+            // update it.
             Err(_) => Ok(name),
         }
     }
@@ -149,7 +152,7 @@ async fn addresses(
     Ok(found.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
 }
 
-/// Opens a sealed field of a plugin.
+/// Decrypts a sealed field of a plugin.
 async fn secret<T: DeserializeOwned>(
     membership: &Membership,
     plugin: &str,
@@ -168,7 +171,7 @@ async fn secret<T: DeserializeOwned>(
             )
         })?;
     }
-    // The words of serde would quote the secret.
+    // serde's error message would quote the secret.
     serde_json::from_value(value)
         .map_err(|_| format!("`{name}` of the plugin {plugin} is malformed: set it again"))
 }

@@ -99,7 +99,7 @@ fn a_host_always_has_a_resolver() {
     assert_eq!(resolvers_in(""), ["127.0.0.1:53".parse().unwrap()]);
 }
 
-/// The leases of a node, and a plugin of type `proxy`.
+/// A node's leases, with a plugin of type `proxy`.
 struct Proxy {
     leases: Leases,
     plugin: Plugin,
@@ -108,7 +108,7 @@ struct Proxy {
 
 impl Proxy {
     fn new() -> Self {
-        // On an address of its own, no other test takes the port between two leases.
+        // Use a random loopback address, so that no other test takes the port between two leases.
         let ip = Ipv4Addr::new(127, rand::random(), rand::random(), 2);
         let address = std::net::TcpListener::bind((ip, 0)).unwrap().local_addr().unwrap();
         let plugin = serde_json::from_value(json!({
@@ -132,7 +132,7 @@ fn answers(host: &str, thumbprint: &str) -> Answers {
     Answers { hosts: vec![host.into()], thumbprint: thumbprint.into() }
 }
 
-/// The body that a port serves for a token.
+/// Returns the body that the listener serves for a token.
 async fn get(address: SocketAddr, host: &str, token: &str) -> String {
     let (mut stream, mut reply) = (TcpStream::connect(address).await.unwrap(), String::new());
     let request = format!("GET {WELL_KNOWN}{token} HTTP/1.1\r\nHost: {host}\r\n\r\n");

@@ -1,4 +1,5 @@
-//! One DNS message and its reply: by UDP, and by TCP where that is cut short or stays silent (RFC 7766).
+//! DNS transport: sends one message over UDP, and falls back to TCP if the reply is truncated or
+//! does not arrive (RFC 7766).
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -8,17 +9,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
-/// After this time without a reply, the message is sent by TCP as well.
+/// Time without a UDP reply after which the message is also sent over TCP.
 const TCP_AFTER: Duration = Duration::from_secs(1);
 
-/// How long a reply by UDP may be.
+/// Maximum size of a UDP reply, in bytes.
 const DATAGRAM_BYTES_MAX: usize = 4096;
 
 /// Flags in the third byte of a message (RFC 1035, section 4.1.1).
 const IS_REPLY: u8 = 0x80;
 const IS_TRUNCATED: u8 = 0x02;
 
-/// Sends a message and returns the reply. The server may get the message twice.
+/// Sends a message and returns the reply. The server may receive the message twice.
 pub(super) async fn exchange(
     server: SocketAddr,
     message: &[u8],
@@ -40,7 +41,7 @@ pub(super) async fn exchange(
     timeout(patience, exchanging).await?
 }
 
-/// Whether an error says that this host cannot reach an IPv6 address at all.
+/// Returns whether the error means that this host has no IPv6 route to the address.
 pub(super) fn lacks_route(to: SocketAddr, error: &io::Error) -> bool {
     use rustix::io::Errno;
     let errno = Errno::from_io_error(error);

@@ -1,5 +1,5 @@
-//! Dynamic updates (RFC 2136) that are signed with TSIG (RFC 8945). They add or delete one value, and leave the
-//! other values of the name alone.
+//! DNS dynamic updates (RFC 2136) signed with TSIG (RFC 8945). Each update adds or deletes one
+//! value and leaves the name's other values alone.
 
 use std::net::SocketAddr;
 use std::time::{Duration, UNIX_EPOCH};
@@ -15,20 +15,20 @@ use super::transport::exchange;
 
 const TTL_SECONDS: u32 = 60;
 
-/// How far the clocks may differ (RFC 8945, section 10).
+/// Permitted clock skew, in seconds (RFC 8945, section 10).
 const FUDGE_SECONDS: u16 = 300;
 
-/// How long a server may take to sign and store an update.
+/// Timeout for a server to sign and store an update.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The server that takes the updates.
+/// The primary name server, which accepts the updates.
 pub(super) struct Primary {
     pub(super) addresses: Vec<SocketAddr>,
     signer: TSigner,
 }
 
 impl Primary {
-    /// `key` is in base64.
+    /// Creates a client for the primary. `key` is the base64 TSIG secret.
     pub(super) fn new(
         addresses: Vec<SocketAddr>,
         key_name: &str,
@@ -48,7 +48,7 @@ impl Primary {
         Ok(Self { addresses, signer: signer.map_err(|error| error.to_string())? })
     }
 
-    /// Adds a TXT value to a name, or deletes it. Doing either twice changes nothing more.
+    /// Adds a TXT value to a name, or deletes it. Both operations are idempotent.
     pub(super) async fn update(
         &self,
         name: &Name,
@@ -78,7 +78,7 @@ impl Primary {
         if is_signed { Ok(()) } else { Err(failed("the reply is not signed with the TSIG key")) }
     }
 
-    /// The first address that answers, and the zone that holds the name there.
+    /// Returns the first address that responds, and the zone that contains the name on that server.
     async fn zone_of(&self, name: &Name) -> Result<(SocketAddr, Name), String> {
         let mut why = "the server has no SOA record for it".to_owned();
         for server in &self.addresses {

@@ -1,4 +1,4 @@
-//! Answers the questions of other members about guests.
+//! Serves other members' requests about guests.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,20 +18,20 @@ use super::history::History;
 use super::keeper::Keeper;
 use super::own::Own;
 
-/// How long a look waits for news.
+/// Maximum time that a long poll waits for a change.
 pub(super) const WAIT: Duration = Duration::from_secs(30);
 
-/// How long a question may take to arrive, and an answer to leave.
+/// Timeout for receiving a request, and for sending a response.
 const TRANSFER_MAX: Duration = Duration::from_secs(20);
 
-/// How many questions of one member are answered at once.
+/// Maximum number of concurrent requests per member.
 const AT_ONCE: usize = 16;
 
-/// How much one member may cause, in questions and in pieces of [`PIECE_BYTES`].
+/// Per-member rate limit. A request costs one token, plus one per [`PIECE_BYTES`] transferred.
 const PIECES: Allowance = Allowance { per_second: 64.0, burst: 1024.0 };
 const PIECE_BYTES: usize = 16 * 1024;
 
-/// What one member may still ask.
+/// The concurrency and rate limits of one member.
 struct Asker {
     turns: Arc<Semaphore>,
     left: Mutex<Bucket>,
@@ -43,7 +43,7 @@ impl Asker {
     }
 }
 
-/// Answers until no more questions can come.
+/// Serves requests until the session channel closes.
 pub(super) async fn answer(
     sessions: &mut mpsc::Receiver<Session>,
     own: &watch::Receiver<Own>,

@@ -1,4 +1,5 @@
-//! The task that owns the census of this node. It waits for no engine, and reads files on other threads.
+//! The task that collects this node's guest inventory. It never waits for an engine, and reads
+//! files on blocking threads.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,26 +21,29 @@ use super::sampling::Samples;
 use super::shelf::Shelf;
 use super::source;
 
-/// How often engines are looked for, and in one of how many such looks the host's own addresses are read.
+/// Interval between engine discovery runs. The next constant is the number of runs between reads of
+/// the host's MAC addresses and machine id.
 const FIND_EVERY: Duration = Duration::from_secs(5);
 const FINDS_PER_IDENTITY: u32 = 12;
 
-/// How often the load of guests is sampled, and how soon that of a guest that has just started.
+/// Interval between load samples. The next constant is the shorter delay for a guest that has just
+/// started.
 const SAMPLE_EVERY: Duration = Duration::from_secs(15);
 const SAMPLE_SOON: Duration = Duration::from_millis(600);
 
-/// How long the first lists of all engines are waited for, before those that are there are shown.
+/// Time to wait for the first listing of all engines before a partial inventory is shown.
 const START_MAX: Duration = Duration::from_secs(1);
 
-/// The files with the containers of units, and with all guests. The second is written at most so often.
+/// Cache file of the containers that systemd units run. The next constants are the cache file of
+/// all guests and the minimum interval between its writes.
 const UNITS: &str = "units";
 const LAST_KNOWN: &str = "own";
 const SAVE_EVERY: Duration = Duration::from_secs(600);
 
-/// How many reports may wait.
+/// Capacity of the report queue.
 const REPORTS_MAX: usize = 16;
 
-/// Starts the task. The sender takes the containers whose units do not exist any more.
+/// Spawns the task. The returned sender accepts containers whose units no longer exist.
 pub(super) fn spawn(
     places: Places,
     hands: Hands,
@@ -74,7 +78,8 @@ pub(super) fn spawn(
     (published, losses)
 }
 
-/// Puts the guests on the disk, for an engine that is in trouble when the agent starts again.
+/// Saves the guests to disk, so that they can be shown if an engine is failing after the agent
+/// restarts.
 pub(super) async fn save(own: &watch::Receiver<Own>, shelf: &Shelf, now_ms: u64) {
     let Own { inventory, stage, .. } = own.borrow().clone();
     if stage == Stage::Whole {
@@ -103,28 +108,28 @@ struct Task {
     own: watch::Sender<Own>,
     reports: mpsc::Sender<(Source, Report)>,
     sources: BTreeMap<Source, (Site, AbortOnDropHandle<()>)>,
-    /// What the latest look at the host has found.
+    /// The result of the latest host scan.
     host: Option<Host>,
     samples: Samples,
     jobs: JoinSet<Job>,
 }
 
-/// What a look at the host finds.
+/// The result of a host scan.
 #[derive(Clone, Default, PartialEq)]
 struct Host {
     sites: Vec<Site>,
-    /// How many guests run of each engine that cannot be asked.
+    /// The number of running guests for each engine that cannot be queried.
     running: BTreeMap<Source, u32>,
-    /// The containers whose units have no file any more.
+    /// The containers whose unit files no longer exist.
     lost_units: Vec<GuestKey>,
     macs: Vec<String>,
     machine: Option<u64>,
 }
 
-/// Work on another thread that is done.
+/// The result of a background job.
 enum Job {
     Found(Host),
-    /// The samples, and whether they are of all guests.
+    /// The samples, and whether they cover all guests.
     Sampled(Samples, bool),
 }
 
@@ -135,7 +140,7 @@ impl Task {
         mut lost: mpsc::Receiver<GuestKey>,
     ) {
         let start = Instant::now();
-        // Each of the two jobs has no time while it is under way.
+        // A job's deadline is `None` while it is running.
         let (mut find_at, mut sample_at) = (Some(start), None);
         let (mut finds, mut is_sampling, mut sampled_all) = (0, false, start);
         loop {
@@ -194,7 +199,7 @@ impl Task {
     fn find(&mut self, reads_identity: bool) {
         let (places, before) = (self.places.clone(), self.host.clone().unwrap_or_default());
         let inventory = self.own.borrow().inventory.clone();
-        // The unit of a rootless container lies in a home, which the agent cannot see.
+        // A rootless container's unit is in a home directory, which the agent cannot read.
         let stopped = self
             .census
             .units()
@@ -222,9 +227,11 @@ impl Task {
         });
     }
 
-    /// Starts a task for each new engine, and ends those of the engines that are gone. Answers with whether anything is new.
+    /// Starts a task for each new engine and stops those of removed engines. Returns whether
+    /// anything changed.
     fn take_host(&mut self, host: Host) -> bool {
-        // A unit must be missing twice: `systemctl daemon-reload` makes the files of Quadlet anew.
+        // A unit must be missing in two scans, because `systemctl daemon-reload` regenerates
+        // Quadlet's files.
         let before = self.host.iter().flat_map(|before| &before.lost_units);
         before
             .filter(|key| host.lost_units.contains(key))

@@ -1,7 +1,7 @@
-//! Stops the guests of this node for a maintenance, and starts them again.
+//! Drain and resume: stops this node's guests for maintenance, and starts them again.
 //!
-//! Each guest is noted in the replica before it is stopped. So a drain may be interrupted at any moment, and a resume
-//! still starts all that it has stopped.
+//! Each guest is recorded in the replica before it is stopped, so a drain can be interrupted at any
+//! point and a resume still starts every guest that it stopped.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -23,28 +23,28 @@ use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use super::own::{Own, Stage};
 use super::power::{Power, Wish};
 
-/// A drain or a resume that somebody asks for.
+/// A request to drain or resume.
 #[derive(Clone)]
 pub struct Drain {
-    /// The Data Center in which it is noted.
+    /// The cluster in which it is recorded.
     pub membership: Arc<Membership>,
-    /// Who asks.
+    /// The requester.
     pub actor: Actor,
-    /// The same, as people read it.
+    /// The requester's display name.
     pub by: String,
-    /// Why.
+    /// The reason for the maintenance.
     pub reason: String,
-    /// How long each guest is given.
+    /// Timeout for each guest.
     pub timeout: Option<Duration>,
 }
 
-/// The drains and resumes of this node, one at a time.
+/// Runs this node's drains and resumes, one at a time.
 pub struct Drains {
     node: Arc<Node>,
     own: watch::Receiver<Own>,
     power: Arc<Power>,
     turn: Arc<Mutex<()>>,
-    /// How many resumes wait for their turn. A drain gives way to them.
+    /// Number of resumes waiting for the lock. A running drain aborts for them.
     waiting: AtomicU32,
 }
 
@@ -53,7 +53,7 @@ impl Drains {
         Self { node, own, power, turn: Arc::default(), waiting: AtomicU32::new(0) }
     }
 
-    /// What a drain would do now.
+    /// Returns what a drain would do now.
     pub async fn plan_drain(&self, membership: &Membership) -> DrainReport {
         let Own { inventory, stage, .. } = Own::whole(&self.own).await;
         let mut plan = plan(&inventory);
@@ -73,7 +73,7 @@ impl Drains {
         self.report(membership, stops.chain(leaves).collect(), plan.unseen)
     }
 
-    /// What a resume would do now.
+    /// Returns what a resume would do now.
     pub fn plan_resume(&self, membership: &Membership) -> DrainReport {
         let marks = membership.marks();
         let stopped = marks.stopped(&membership.me).iter().rev();
@@ -82,10 +82,10 @@ impl Drains {
         self.report(membership, steps.collect(), Vec::new())
     }
 
-    /// Marks the node, and answers with the turn for [`drain`](Self::drain).
+    /// Puts the node into maintenance, and returns the lock guard for [`drain`](Self::drain).
     ///
     /// # Errors
-    /// A drain or a resume is under way, or the mark cannot be written.
+    /// If a drain or resume is in progress, or the maintenance state cannot be written.
     pub async fn begin(&self, drain: &Drain) -> Result<OwnedMutexGuard<()>, ApiError> {
         let turn = self.turn.clone().try_lock_owned().map_err(|_| {
             ApiError::new(
@@ -98,10 +98,10 @@ impl Drains {
         Ok(turn)
     }
 
-    /// Stops the guests of a plan, in its order. It goes on after a guest that does not stop.
+    /// Stops the guests of a plan in order. Continues after a guest that fails to stop.
     ///
     /// # Errors
-    /// A guest cannot be noted, and so is not stopped.
+    /// If a guest cannot be recorded; it is then not stopped.
     pub async fn drain(
         &self,
         drain: &Drain,
@@ -155,10 +155,10 @@ impl Drains {
         Ok(self.report(membership, report.steps, report.unseen))
     }
 
-    /// Starts the guests that were stopped, the last one first. The maintenance ends once all of them run.
+    /// Starts the stopped guests in reverse order. Maintenance ends once all of them run.
     ///
     /// # Errors
-    /// The replica cannot be written.
+    /// If the replica cannot be written.
     pub async fn resume(&self, drain: &Drain) -> Result<DrainReport, ApiError> {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         let _turn = self.turn.lock().await;
@@ -194,7 +194,8 @@ impl Drains {
         Ok(self.report(membership, steps, Vec::new()))
     }
 
-    /// Says so, if the agent ended in the middle of a drain or a resume. Only a person knows whether it is to go on.
+    /// Marks the maintenance as incomplete if the agent stopped during a drain or resume. Only an
+    /// operator can decide whether to continue.
     pub(super) async fn note_interruption(&self, membership: &Arc<Membership>) {
         let Ok(_turn) = self.turn.try_lock() else { return };
         let phase =

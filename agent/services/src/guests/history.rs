@@ -1,4 +1,4 @@
-//! What happened to the guests of this node: as events of the node, and for the page of each guest.
+//! The history of this node's guests, published as node events and on each guest's page.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,11 +11,11 @@ use peerage_node::node::Node;
 use peerage_types::allowance::{Allowance, Bucket};
 use serde_json::json;
 
-/// How many moments are remembered, of all guests together.
+/// Maximum number of history entries, across all guests.
 const MOMENTS_MAX: usize = 1000;
 
-/// How many changes of states become events of the node. A container that crashes again and again must not push all
-/// other events out.
+/// Rate limit for state changes that become node events. A crash-looping container must not
+/// displace all other events.
 const EVENTS: Allowance = Allowance { per_second: 0.1, burst: 100.0 };
 
 /// The history of the guests. Cheap to clone.
@@ -51,7 +51,7 @@ impl History {
         }
     }
 
-    /// Adds a sample for each guest that runs, and forgets those of the others.
+    /// Adds a load sample for each running guest, and drops the samples of the others.
     pub(super) fn add_loads(&self, inventory: &Inventory, loads: &[Load]) {
         let mut past = self.past();
         let mut before = std::mem::take(&mut past.samples);
@@ -67,7 +67,8 @@ impl History {
         }
     }
 
-    /// Tells of the guests that have come, changed their state, or gone. The first list of an engine is no news.
+    /// Records the guests that appeared, changed state or disappeared. An engine's first listing is
+    /// not a change.
     pub(super) fn tell_changes(&self, before: &Inventory, now: &Inventory) {
         for guest in &now.guests {
             let was_listed = before
@@ -90,14 +91,14 @@ impl History {
         }
     }
 
-    /// Tells of a step of an operation: `asked`, `accepted`, `done` or `failed`.
+    /// Records a step of a power operation: `asked`, `accepted`, `done` or `failed`.
     pub(super) fn tell_step(&self, guest: &Guest, operation: &str, step: &str, words: &str) {
         let mut happening = self.note("guest-power", guest, words);
         (happening.data["operation"], happening.data["step"]) = (json!(operation), json!(step));
         self.node.happenings().tell(happening, self.node.now().wall_ms);
     }
 
-    /// `NODE/ENGINE:NAME`.
+    /// Returns the guest's name as `NODE/ENGINE:NAME`.
     pub(super) fn name_of(&self, guest: &Guest) -> String {
         format!("{}/{}:{}", self.node.name(), guest.engine, guest.name)
     }
@@ -114,7 +115,7 @@ impl History {
         }
     }
 
-    /// Remembers a moment, and answers with its event.
+    /// Adds a history entry and returns its event.
     fn note(&self, kind: &'static str, guest: &Guest, words: &str) -> Happening {
         let mut past = self.past();
         if past.moments.len() == MOMENTS_MAX {

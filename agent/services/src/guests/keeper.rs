@@ -1,4 +1,5 @@
-//! Keeps the inventories of a few other nodes, and brings this node's own to its keepers.
+//! Inventory replication: stores the inventories of a few other nodes, and sends this node's
+//! inventory to its replicas.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,18 +23,20 @@ use tokio::time::{sleep, timeout};
 use super::own::{Own, Stage};
 use super::shelf::Shelf;
 
-/// How much is kept for other nodes, in bytes.
+/// Maximum total size of the inventories stored for other nodes, in bytes.
 const KEPT_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The file of what is kept. It is written so long after a change, and then not again for so long.
+/// Cache file of the stored inventories. It is written [`SAVE_AFTER`] a change, and at most once
+/// per [`SAVE_EVERY`].
 const FILE: &str = "kept";
 const SAVE_AFTER: Duration = Duration::from_secs(5);
 const SAVE_EVERY: Duration = Duration::from_secs(600);
 
-/// How long a keeper may take to answer.
+/// Timeout for a replica's response.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
-/// How long changes are gathered for one round of offers, and how long it is until the next round at most.
+/// Time for which changes are coalesced into one round of offers. The next constant is the maximum
+/// interval between rounds.
 const SETTLE: Duration = Duration::from_millis(500);
 const ROUND_MAX: Duration = Duration::from_secs(60);
 
@@ -43,7 +46,7 @@ pub(super) struct Keeper {
     own: watch::Receiver<Own>,
     shelf: Shelf,
     kept: Mutex<BTreeMap<NodeId, Kept>>,
-    /// Whether the disk lacks something of `kept`.
+    /// Whether the stored inventories have changed since the last save.
     is_unsaved: AtomicBool,
     unsaved: Notify,
 }
@@ -51,9 +54,9 @@ pub(super) struct Keeper {
 #[derive(Clone, Serialize, Deserialize)]
 struct Kept {
     inventory: Signed,
-    /// When its node last said that it holds, in milliseconds since 1970.
+    /// When its node last confirmed that it is current, in Unix milliseconds.
     true_ms: u64,
-    /// An inventory without guests is not worth a write: an idle agent writes nothing.
+    /// An inventory without guests is not saved, so that an idle agent writes nothing.
     has_guests: bool,
 }
 
@@ -68,7 +71,7 @@ impl Keeper {
         Self { node, membership, own, shelf, kept, is_unsaved, unsaved }
     }
 
-    /// Takes an inventory that a member offers. Answers with whether it, or a later one, is kept.
+    /// Stores an inventory that a member offers. Returns whether it, or a newer one, is now stored.
     pub(super) fn keep(&self, from: NodeId, inventory: Signed, age_ms: u64) -> bool {
         let node = inventory.node;
         if node == self.membership.me || !self.membership.roster().is_current(&node) {
@@ -99,7 +102,8 @@ impl Keeper {
         true
     }
 
-    /// Whether this inventory is kept.
+    /// Returns whether the inventory with this digest is stored, and resets its age if its own node
+    /// asks.
     pub(super) fn renew(&self, from: NodeId, node: NodeId, digest: u64) -> bool {
         let mut kept = self.kept();
         let Some(kept) = kept.get_mut(&node).filter(|kept| kept.inventory.digest == digest) else {
@@ -111,13 +115,13 @@ impl Keeper {
         true
     }
 
-    /// The inventory that is kept of a node, with its age in milliseconds.
+    /// Returns the stored inventory of a node, with its age in milliseconds.
     pub(super) fn recall(&self, node: NodeId) -> Option<(Box<Signed>, u64)> {
         let Kept { inventory, true_ms, .. } = self.kept().get(&node)?.clone();
         Some((Box::new(inventory), self.node.now().wall_ms.saturating_sub(true_ms)))
     }
 
-    /// Offers, forgets and saves, for as long as the node is a member.
+    /// Offers, prunes and saves inventories for as long as the node is a member.
     pub(super) async fn run(self: &Arc<Self>) {
         for kept in self.shelf.read::<Kept>(FILE).await {
             if kept.inventory.open(self.membership.datacenter).is_some() {
@@ -135,7 +139,7 @@ impl Keeper {
         tokio::join!(self.offer_all(), saving);
     }
 
-    /// Writes what is kept, if it has changed.
+    /// Saves the stored inventories if they have changed.
     pub(super) async fn save(&self) {
         if self.is_unsaved.swap(false, Ordering::Relaxed) {
             let kept = self.kept().values().filter(|kept| kept.has_guests).cloned().collect();
@@ -143,7 +147,7 @@ impl Keeper {
         }
     }
 
-    /// Brings the inventory of this node to its keepers now.
+    /// Sends this node's inventory to its replicas immediately.
     pub(super) async fn hand_over(&self) {
         let own = self.own.borrow().clone();
         let holding = Holding { node: self.membership.me, digest: own.summary.digest };
@@ -164,7 +168,7 @@ impl Keeper {
         let (me, mut own) = (self.membership.me, self.own.clone());
         let wait = first_wait(self.membership.roster().others(me).count(), &mut rand::rng());
         sleep(wait).await;
-        // Each change of who is alive is an event.
+        // Every liveness change produces an event.
         let mut events = self.node.happenings().grown();
         let (mut keeping, mut under_way) = (Keeping::new(me), JoinSet::new());
         loop {
@@ -198,7 +202,8 @@ impl Keeper {
         }
     }
 
-    /// Whether the keeper has the inventory afterwards; `None` where it does not answer.
+    /// Sends one offer. Returns whether the replica now has the inventory, or `None` if it does not
+    /// respond.
     async fn offer(
         &self,
         Offer { to, holding: Holding { node, digest }, is_whole }: Offer,
@@ -237,7 +242,7 @@ impl Keeper {
         ))
     }
 
-    /// Forgets the nodes that are no members any more, and the living nodes that have other keepers now.
+    /// Drops the inventories of former members, and of online nodes that now have other replicas.
     fn forget(&self, alive: &BTreeMap<NodeId, u64>) {
         let (roster, me) = (self.membership.roster(), self.membership.me);
         self.kept().retain(|node, kept| {
@@ -251,7 +256,8 @@ impl Keeper {
         });
     }
 
-    /// The other members that answer, with their boot numbers. A suspicion ends within seconds, and moves no keeper.
+    /// Returns the other online members with their boot numbers. Suspected members count, because a
+    /// suspicion resolves within seconds and should not move replicas.
     fn alive(&self) -> BTreeMap<NodeId, u64> {
         let (standings, roster) = (self.membership.members.standings(), self.membership.roster());
         let alive =

@@ -1,8 +1,9 @@
-//! The guests of this node, and what it knows of the guests of the others.
+//! This node's guests, and its view of the guests on other nodes.
 //!
-//! The rules are [`peerage_model::guests`]. `census` owns what the engines tell, and publishes it. `answering` tells
-//! it to other members, `survey` asks them while somebody looks, and `keeper` holds inventories for the time when their
-//! nodes are dead. What cannot be known now is shown as it was last known, with its age.
+//! The logic is in [`peerage_model::guests`]. `collector` owns and publishes the data from the
+//! engines, `rpc` serves it to other members, `remote` watches other members while a client is
+//! interested, and `replication` stores inventories for when their nodes are offline. Data that
+//! cannot be fetched now is shown as last known, with its age.
 
 mod answering;
 mod census;
@@ -41,22 +42,22 @@ pub use drain::{Drain, Drains};
 pub use power::{Power, PowerCounts, Wish};
 pub use survey::Seen;
 
-/// The folder in the agent's data folder with what is kept about guests.
+/// Subdirectory of the data directory for guest state.
 const FOLDER: &str = "guests";
 
-/// How long a node that stops tries to bring its last inventory to its keepers.
+/// Timeout for a stopping node to send its last inventory to its replicas.
 const FAREWELL_MAX: Duration = Duration::from_millis(500);
 
-/// The work on guests. Cheap to clone.
+/// A handle to the guest service. Cheap to clone.
 #[derive(Clone)]
 pub struct Guests {
     node: Arc<Node>,
     own: watch::Receiver<Own>,
     history: History,
     shelf: Shelf,
-    /// Counts the changes of what is known of guests, here or on other nodes.
+    /// Counts changes to the known guests, on this node or others.
     news: watch::Sender<u64>,
-    /// What runs while the node is in a Data Center.
+    /// The components that run while the node is in a cluster.
     shared: watch::Sender<Option<(Arc<Survey>, Arc<Keeper>)>>,
     /// Starts and stops the guests of this node.
     pub power: Arc<Power>,
@@ -65,7 +66,8 @@ pub struct Guests {
 }
 
 impl Guests {
-    /// Finds the engines of this host and follows them from now on. `sessions` are the questions of other members.
+    /// Spawns the tasks that discover and watch this host's engines. `sessions` carries other
+    /// members' requests.
     pub fn spawn(
         node: Arc<Node>,
         places: Places,
@@ -82,7 +84,8 @@ impl Guests {
         guests
     }
 
-    /// No guests, and no tasks: for a node without a host to look at, as a simulated one is.
+    /// Creates a service without guests or tasks, for a node without a real host, such as a
+    /// simulated one.
     pub fn none(node: Arc<Node>, hands: Hands, data: &Path) -> Self {
         let (own, lost_units) = (watch::channel(Own::default()).1, mpsc::channel(1).0);
         Self::of(
@@ -110,8 +113,8 @@ impl Guests {
         Self { node, own, history, shelf, news, shared: watch::Sender::new(None), power, drains }
     }
 
-    /// The guests of these nodes. It waits at most a second for nodes that were not looked at lately; a node of which
-    /// nothing is known then is left out. The nodes are followed for a minute from now on.
+    /// Returns the guests of these nodes, and keeps watching the nodes for a minute. Waits up to a
+    /// second for nodes that were not being watched; a node with no data by then is omitted.
     pub async fn survey(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, Seen> {
         let others = async {
             if let Some(survey) = self.following() {
@@ -122,7 +125,7 @@ impl Guests {
         self.glance(nodes)
     }
 
-    /// As [`survey`](Self::survey), without waiting.
+    /// Like [`survey`](Self::survey), but returns the cached data without waiting.
     pub fn glance(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, Seen> {
         let mut seen = self.following().map(|survey| survey.glance(nodes)).unwrap_or_default();
         let Own { inventory, loads, .. } = self.own.borrow().clone();
@@ -130,26 +133,27 @@ impl Guests {
         seen
     }
 
-    /// Asks another node again. The next [`survey`](Self::survey) waits up to a second for its answer.
+    /// Queries another node again. The next [`survey`](Self::survey) waits up to a second for the
+    /// response.
     pub fn refresh(&self, node: NodeId) {
         if let Some(survey) = self.following() {
             survey.refresh(node);
         }
     }
 
-    /// The inventories of all nodes that were looked at lately, and that of this node.
+    /// Returns the inventories of this node and of all recently watched nodes.
     pub fn known(&self) -> Vec<(NodeId, Arc<Inventory>)> {
         let mut known = self.following().map(|survey| survey.known()).unwrap_or_default();
         known.push((self.node.id(), self.inventory()));
         known
     }
 
-    /// The inventory of this node.
+    /// Returns this node's inventory.
     pub fn inventory(&self) -> Arc<Inventory> {
         self.own.borrow().inventory.clone()
     }
 
-    /// The history of a guest; empty where its node does not answer.
+    /// Returns the history of a guest. It is empty if the guest's node does not respond.
     pub async fn detail(&self, node: NodeId, guest: GuestKey) -> Detail {
         match self.following().filter(|_| node != self.node.id()) {
             Some(survey) => survey.detail(node, guest).await.unwrap_or_default(),
@@ -157,12 +161,13 @@ impl Guests {
         }
     }
 
-    /// A number that grows with each change of what is known of guests. Loads and ages are no changes.
+    /// Returns a watch on a counter that increases whenever the known guests change. Load samples
+    /// and ages do not count as changes.
     pub fn news(&self) -> watch::Receiver<u64> {
         self.news.subscribe()
     }
 
-    /// Gives the keepers what they lack, and puts what is kept here on the disk.
+    /// Sends the latest inventory to its replicas, and saves the local state to disk.
     pub async fn stop(&self) {
         let keeper = self.shared.borrow().as_ref().map(|(_, keeper)| keeper.clone());
         let keeping = async {
@@ -178,7 +183,7 @@ impl Guests {
         self.shared.borrow().as_ref().map(|(survey, _)| survey.clone())
     }
 
-    /// Shares guests in each Data Center that the node is in.
+    /// Shares guest data with each cluster that the node is in.
     async fn take_part(self, mut sessions: mpsc::Receiver<Session>) {
         let mut memberships = self.node.memberships();
         loop {

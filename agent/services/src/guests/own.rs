@@ -1,4 +1,4 @@
-//! What is known of the guests of this node, as a value to read or to wait on.
+//! A snapshot of this node's guests, which can be read or watched.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,46 +9,48 @@ use peerage_node::membership::Membership;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// How often the summary in the vitals changes at most.
+/// Minimum interval between updates of the summary in the node metadata.
 const SUMMARY_EVERY: Duration = Duration::from_secs(15);
 
-/// How long all engines are waited for. One that hangs is found out within 10 s.
+/// Timeout for all engines to report. A hung engine is detected within 10 s.
 const WHOLE_MAX: Duration = Duration::from_secs(15);
 
-/// The guests of this node at one moment. Cheap to clone.
+/// A snapshot of this node's guests. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Own {
     pub(super) inventory: Arc<Inventory>,
     pub(super) summary: Summary,
-    /// The inventory before this one with its digest, so that a member that is one change behind gets a delta.
+    /// The previous inventory and its digest, so that a member that is one change behind gets a
+    /// delta.
     pub(super) before: Option<(u64, Arc<Inventory>)>,
-    /// The loads, in the order of the guests, and a number that differs after each sample.
+    /// The loads, in the order of the guests. `sample` changes with each new sample.
     pub(super) loads: Arc<[Load]>,
     pub(super) sample: u64,
-    /// The engines that were found.
+    /// The discovered engines.
     pub(super) sites: Arc<[Site]>,
     pub(super) stage: Stage,
 }
 
-/// How much the engines have told since the agent started.
+/// How completely the engines have reported since the agent started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
-    /// Too little to be shown.
+    /// Too little data to show.
     #[default]
     Starting,
-    /// Some engine takes long. The others are shown, but the keepers keep the last whole inventory.
+    /// Some engine is slow. The others are shown, but the replicas keep the last complete
+    /// inventory.
     Partial,
-    /// Each engine has told its guests, or its trouble.
+    /// Every engine has reported its guests or an error.
     Whole,
 }
 
 impl Own {
-    /// The same, once it can be shown. That takes at most a second from the start of the agent.
+    /// Waits until the snapshot can be shown, which is at most a second after the agent starts.
     pub(super) async fn ready(own: &watch::Receiver<Self>) -> Self {
         Self::at(own, Stage::Partial).await
     }
 
-    /// The same, once each engine has told how it stands, or has had its time.
+    /// Waits until every engine has reported, or until a timeout.
     pub(super) async fn whole(own: &watch::Receiver<Self>) -> Self {
         let _ = timeout(WHOLE_MAX, Self::at(own, Stage::Whole)).await;
         own.borrow().clone()
@@ -63,7 +65,7 @@ impl Own {
     }
 }
 
-/// Keeps the summary in the vitals up to date. A node without engines says nothing.
+/// Keeps the summary in the node metadata up to date. A node without engines publishes none.
 pub(super) async fn tell_summary(mut own: watch::Receiver<Own>, membership: &Membership) {
     let mut told = None;
     loop {

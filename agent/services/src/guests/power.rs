@@ -1,4 +1,5 @@
-//! Starts and stops the guests of this node, each operation once.
+//! Starts and stops this node's guests. Operations are deduplicated by id, so each runs at most
+//! once.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,57 +18,59 @@ use super::history::History;
 use super::own::Own;
 use super::shelf::Shelf;
 
-/// How many operations are under way at once.
+/// Maximum number of concurrent operations.
 const AT_ONCE: usize = 64;
 
-/// How many operations are remembered, and for how long.
+/// Maximum number of remembered operations. The next constant is their retention, in milliseconds.
 const REMEMBERED_MAX: usize = 1024;
 const REMEMBERED_MS: u64 = 3_600_000;
 
-/// The file with the ids of the latest operations.
+/// Cache file with the ids of recent operations.
 const BEGUN: &str = "operations";
 
-/// How much longer than the guest its engine is waited for: an engine that kills at the deadline must be heard.
+/// Extra time allowed for the engine beyond the guest's deadline, so that a kill at the deadline is
+/// still reported.
 const LATE_MAX: Duration = Duration::from_secs(10);
 
-/// How long the list of an engine may take to show what has happened: after an action, and before none is taken.
+/// Time for an engine's listing to reflect an action. The next constant is the wait for a stale
+/// listing before an action is skipped.
 const SHOWN_WITHIN: Duration = Duration::from_secs(5);
 const LAG: Duration = Duration::from_millis(1200);
 
 type Outcome = Result<Powered, ApiError>;
 
-/// An action that somebody asks for.
+/// A request for a power action.
 #[derive(Debug, Clone)]
 pub struct Wish {
     /// The guest.
     pub guest: GuestKey,
-    /// What is to be done.
+    /// The action to perform.
     pub action: Action,
-    /// How long the guest is given.
+    /// Timeout for the guest.
     pub timeout: Option<Duration>,
-    /// The id by which a repetition is known.
+    /// The idempotency key of the operation.
     pub operation: String,
-    /// Who asks, for the events.
+    /// The requester, for events.
     pub by: String,
 }
 
 impl Wish {
-    /// An id that no other operation has.
+    /// Generates a random operation id.
     pub fn new_id() -> String {
         format!("{:016x}", rand::random::<u64>())
     }
 }
 
-/// How many operations have ended since the agent started.
+/// The number of operations that have finished since the agent started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PowerCounts {
-    /// Those that were done.
+    /// Operations that succeeded.
     pub done: u64,
-    /// Those that failed, or were refused.
+    /// Operations that failed or were refused.
     pub failed: u64,
 }
 
-/// The power over the guests of this node.
+/// Performs power actions on this node's guests.
 pub struct Power {
     own: watch::Receiver<Own>,
     hands: Hands,
@@ -76,7 +79,7 @@ pub struct Power {
     lost_units: mpsc::Sender<GuestKey>,
     operations: Mutex<BTreeMap<(GuestKey, String), Operation>>,
     turns: Arc<Semaphore>,
-    /// Held while the file of operations is read and written.
+    /// Held while the operations file is read and written.
     noting: tokio::sync::Mutex<()>,
     done: AtomicU64,
     failed: AtomicU64,
@@ -101,12 +104,12 @@ impl Power {
         Self { own, hands, shelf, history, lost_units, operations, turns, noting, done, failed }
     }
 
-    /// Does an action and waits for its end, or waits for the end of the earlier operation with the same id. The action
-    /// goes on when the caller hangs up.
+    /// Performs an action and waits for it to finish, or waits for the earlier operation with the
+    /// same id. The action continues if the caller disconnects.
     ///
     /// # Errors
-    /// The guest does not exist, the action does not fit its state, root does not allow it, the engine has refused it,
-    /// or the guest has not followed in time.
+    /// If the guest does not exist, the action is not valid in its state, the helper's allowlist
+    /// forbids it, the engine refuses it, or the guest does not comply in time.
     pub async fn act(self: &Arc<Self>, wish: Wish) -> Outcome {
         let mut outcome = self.begin(wish)?;
         let ended =
@@ -116,7 +119,7 @@ impl Power {
         })
     }
 
-    /// How many operations have ended.
+    /// Returns the number of finished operations.
     pub fn counts(&self) -> PowerCounts {
         PowerCounts {
             done: self.done.load(Ordering::Relaxed),
@@ -202,7 +205,8 @@ impl Power {
         })
     }
 
-    /// Answers with whether the engine was asked, and with what has become of the guest.
+    /// Performs the action. Returns whether the engine was called, and a message about the guest's
+    /// resulting state.
     async fn done_to(&self, guest: &Guest, wish: &Wish) -> Result<(bool, String), ApiError> {
         self.note(wish).await?;
         let (action, engine) = (wish.action, guest.engine);
@@ -210,7 +214,7 @@ impl Power {
             let now = own.inventory.guest(&wish.guest).filter(|_| is_current(own, guest));
             action.need(engine, now.map_or(State::Unknown, |now| now.state))
         };
-        // Somebody may have stopped the guest a moment ago, and the list does not show it yet.
+        // The guest may have been stopped a moment ago, and the listing may not show it yet.
         let own = self.until(Instant::now() + LAG, |own| need(own) == Need::Engine).await;
         let before = own.inventory.guest(&wish.guest).unwrap_or(guest);
         match need(&own) {
@@ -284,7 +288,8 @@ impl Power {
         Ok((true, action.outcome(taken, before, now)))
     }
 
-    /// Gives an order to the engine: with the agent's own rights, or else through the hands.
+    /// Sends an order to the engine, with the agent's own privileges or, if denied, through the
+    /// helper.
     async fn order(&self, own: &Own, order: Order) -> Result<Taken, ApiError> {
         let source = order.source;
         let failed = |why: &str| ApiError::new(ErrorCode::Failed, format!("{source} says: {why}"));
@@ -307,7 +312,8 @@ impl Power {
         }
     }
 
-    /// Puts the id of an operation on the disk before it begins, so that it is not repeated after a crash of the agent.
+    /// Persists an operation's id before it begins, so that it is not repeated after an agent
+    /// crash.
     async fn note(&self, wish: &Wish) -> Result<(), ApiError> {
         let (_turn, now_ms) = (self.noting.lock().await, self.history.node.now().wall_ms);
         let mut all: Vec<(GuestKey, String, u64)> = self.shelf.read(BEGUN).await;
@@ -326,7 +332,7 @@ impl Power {
         Ok(())
     }
 
-    /// The guests once they are as wanted, or at the deadline.
+    /// Waits until `is_wanted` holds or the deadline passes, and returns the snapshot.
     async fn until(&self, deadline: Instant, is_wanted: impl FnMut(&Own) -> bool) -> Own {
         let mut own = self.own.clone();
         let _ = timeout_at(deadline, own.wait_for(is_wanted)).await;
@@ -334,7 +340,7 @@ impl Power {
     }
 }
 
-/// Whether the list of a guest's engine is up to date.
+/// Returns whether the listing of a guest's engine is up to date.
 fn is_current(own: &Own, guest: &Guest) -> bool {
     own.inventory.status(guest.source()).is_some_and(|it| it.health == Health::Ok)
 }

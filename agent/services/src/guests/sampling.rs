@@ -1,4 +1,4 @@
-//! The load and the addresses of the guests that run, as the host sees them.
+//! Samples the load and addresses of running guests from the host.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use peerage_engines::{Neighbours, Usage, network_of, usage_of};
 use peerage_model::guests::{Engine, Guest, GuestKey, Inventory, Kind, Load, Network};
 use tokio::time::Instant;
 
-/// Over how long a time the use of the processor is measured at least.
+/// Minimum interval over which CPU usage is measured.
 const SPAN_MIN: Duration = Duration::from_millis(500);
 
-/// What was measured of each guest that runs.
+/// The latest sample of each running guest.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Samples(BTreeMap<GuestKey, Sample>);
 
@@ -21,12 +21,13 @@ struct Sample {
     usage: Usage,
     load: Load,
     network: Network,
-    /// Whether it is the first sample of this process. The use of the processor takes two.
+    /// Whether this is the first sample of the process. CPU usage needs two.
     is_first: bool,
 }
 
 impl Samples {
-    /// The next samples: of all guests, or only of those that have just started. It reads files, and so may block.
+    /// Takes new samples of all guests, or only of those that have just started. Reads files, so it
+    /// may block.
     pub(super) fn next(mut self, inventory: &Inventory, of_all: bool) -> Self {
         let neighbours = Neighbours::read();
         let sample = |guest: &Guest| {
@@ -42,7 +43,7 @@ impl Samples {
         Self(inventory.guests.iter().filter(|guest| !guest.state.is_off()).map(sample).collect())
     }
 
-    /// Whether a guest that runs has no load yet.
+    /// Returns whether any running guest has no load measurement yet.
     pub(super) fn lack(&self, inventory: &Inventory) -> bool {
         let lacks = |guest: &Guest| self.of(guest).is_none_or(|sample| sample.is_first);
         inventory.guests.iter().any(|guest| !guest.state.is_off() && lacks(guest))
@@ -78,7 +79,7 @@ impl Sample {
                 Network::default()
             }
             (Kind::Container, _, Some(pid)) => network_of(pid),
-            // The host forgets a neighbour that is silent, but the VM keeps its address.
+            // A silent VM's ARP entry expires, but the VM keeps its address.
             (Kind::Vm, ..) => match neighbours.behind(&guest.macs) {
                 addresses if addresses.is_empty() => {
                     before.map(|before| before.network).unwrap_or_default()

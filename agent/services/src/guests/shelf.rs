@@ -1,4 +1,4 @@
-//! The files about guests in the data folder. All of them can be lost without harm to a guest.
+//! Cache files about guests in the data directory. Losing any of them does not harm a guest.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -12,27 +12,27 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-/// What the names of the files end with: the version of their form.
+/// File extension, which is the format version.
 const ENDING: &str = "v1";
 
-/// A folder of files that are each replaced as a whole. Cheap to clone.
+/// A directory of files that are each replaced atomically. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) struct Shelf(Arc<Mutex<PathBuf>>);
 
 impl Shelf {
-    /// The folder is made with the first file.
+    /// Creates a cache in `folder`, which is created on the first write.
     pub(super) fn new(folder: PathBuf) -> Self {
         Self(Arc::new(Mutex::new(folder)))
     }
 
-    /// The things in a file; none where it is missing or damaged.
+    /// Reads the items in a file. Returns none if it is missing or damaged.
     pub(super) async fn read<T: DeserializeOwned + Send + 'static>(&self, name: &str) -> Vec<T> {
         let file = self.0.lock().await.join(name).with_extension(ENDING);
         let read = spawn_blocking(move || codec::decode(&fs::read(file).ok()?, usize::MAX).ok());
         read.await.ok().flatten().unwrap_or_default()
     }
 
-    /// Replaces a file. Without things there is no file.
+    /// Replaces a file with these items, or removes it if there are none.
     pub(super) async fn write<T: Serialize + Send + 'static>(
         &self,
         name: &'static str,

@@ -1,4 +1,5 @@
-//! The task of one engine: with the agent's own rights first, and through the hands where these do not suffice.
+//! The task that watches one engine, with the agent's own privileges or, if denied, through the
+//! helper.
 
 use std::fs;
 use std::time::Duration;
@@ -10,13 +11,14 @@ use peerage_types::backoff::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-/// How long the hands are left alone after they have refused, unless their files change: each question starts them.
+/// Backoff after the helper refuses, because each request starts the helper. It ends early if the
+/// helper's files change.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(600));
 
-/// How often their files are looked at meanwhile.
+/// Polling interval for the helper's files during the backoff.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Reports on an engine until it is dropped.
+/// Forwards an engine's reports until the future is dropped.
 pub(super) async fn follow(site: Site, hands: Hands, census: mpsc::Sender<(Source, Report)>) {
     let (reports, mut heard) = mpsc::channel(1);
     let passing = async {

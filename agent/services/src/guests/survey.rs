@@ -1,7 +1,8 @@
-//! The guests of other nodes, while somebody on this node looks at them.
+//! Watches the guests of other nodes while a client on this node is interested in them.
 //!
-//! A look at a node starts a task that asks it for news again and again, and that ends a minute after the last look. So
-//! answers come from memory, changes arrive at once, and nothing is sent while nobody looks.
+//! A query for a node starts a task that long-polls it for changes and ends a minute after the last
+//! query. Responses therefore come from memory, changes arrive immediately, and nothing is sent
+//! while there are no queries.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,42 +26,46 @@ use tokio_util::task::AbortOnDropHandle;
 use super::answering::WAIT;
 use super::keeper::Keeper;
 
-/// How long before the verdict on a node it has usually fallen silent.
+/// Typical time between a node falling silent and being declared offline.
 const MISSED_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long a node is followed after the last look, and how long its inventory is remembered after that.
+/// Time for which a node is watched after the last query. The next constant is how long its
+/// inventory is cached after that.
 const LEASE: Duration = Duration::from_secs(60);
 const REMEMBERED: Duration = Duration::from_secs(600);
 
-/// How often leases are looked at.
+/// Interval between checks for expired leases.
 const TIDY_EVERY: Duration = Duration::from_secs(5);
 
-/// How long a caller waits for nodes that were not followed.
+/// Time that a caller waits for nodes that were not being watched.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// How many nodes are asked for their first answer at once, and how long a node holds its turn at most.
+/// Maximum number of concurrent first requests. The next constant is how long one request may hold
+/// its permit.
 const COLD_AT_ONCE: usize = 16;
 const TURN_MAX: Duration = Duration::from_millis(100);
 
-/// How long an answer may take, beside the wait for news; and how long that of a keeper.
+/// Timeout for a response, in addition to the long-poll wait. The next constant is the timeout for
+/// an inventory replica.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 const RECALL_MAX: Duration = Duration::from_millis(700);
 
-/// The pause after an answer: so long, and a second for each so many bytes. A node cannot keep this one busy.
+/// Minimum pause after a response. It grows by a second per [`BYTES_PER_SECOND`] received, so that
+/// no peer can keep this node busy.
 const PAUSE: Duration = Duration::from_millis(50);
 const BYTES_PER_SECOND: f64 = 1e6;
 
-/// How long a node that has not answered is left alone, unless it comes back.
+/// Backoff for a node that did not respond. It ends early if the node comes back online.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
-/// What is known of the guests of one node.
+/// The known guests of one node.
 #[derive(Debug, Clone)]
 pub struct Seen {
-    /// Its inventory.
+    /// The node's inventory.
     pub inventory: Arc<Inventory>,
-    /// The loads, in the order of the guests. There may be fewer.
+    /// The loads, in the order of the guests. There may be fewer loads than guests.
     pub loads: Arc<[Load]>,
-    /// How long ago the inventory was last known to be true; `None` where it is now.
+    /// Time since the inventory was last known to be current, or `None` if it is current.
     pub age: Option<Duration>,
 }
 
@@ -70,7 +75,7 @@ pub(super) struct Survey {
     keeper: Arc<Keeper>,
     news: watch::Sender<u64>,
     entries: Mutex<BTreeMap<NodeId, Entry>>,
-    /// Tells of each first attempt that has ended, and of each first look.
+    /// Signalled whenever the first attempt for a node finishes.
     settling: watch::Sender<()>,
     begun: Notify,
     cold: Semaphore,
@@ -78,12 +83,12 @@ pub(super) struct Survey {
 
 struct Entry {
     copy: Option<Held>,
-    /// Whether the node has answered, and would tell a change at once.
+    /// Whether the node has responded and would report a change immediately.
     is_live: bool,
     looked: Instant,
-    /// Until when callers wait for the first attempt; `None` after it.
+    /// The deadline until which callers wait for the first attempt; `None` once it has finished.
     awaited: Option<Instant>,
-    /// The task, and whether it was started for a node that is away.
+    /// The task, and whether it was started for an offline node.
     task: Option<(AbortOnDropHandle<()>, bool)>,
 }
 
@@ -93,7 +98,7 @@ struct Held {
     digest: u64,
     loads: Arc<[Load]>,
     sample: u64,
-    /// When it was last known to be true, in milliseconds since 1970.
+    /// When it was last known to be current, in Unix milliseconds.
     true_ms: u64,
 }
 
@@ -117,7 +122,7 @@ impl Survey {
         }
     }
 
-    /// Follows these nodes, and returns when each has answered once, or has had its time.
+    /// Watches these nodes, and waits until each has responded once or timed out.
     pub(super) async fn settled(self: &Arc<Self>, nodes: &[NodeId]) {
         let (mut settling, latest) = (self.settling.subscribe(), Instant::now() + PATIENCE);
         self.follow(nodes);
@@ -133,7 +138,7 @@ impl Survey {
         }
     }
 
-    /// Follows these nodes, and tells what is known of them now.
+    /// Watches these nodes and returns their cached inventories.
     pub(super) fn glance(self: &Arc<Self>, nodes: &[NodeId]) -> BTreeMap<NodeId, Seen> {
         self.follow(nodes);
         let (vitals, standings) =
@@ -142,7 +147,8 @@ impl Survey {
         let seen = |node: &NodeId| {
             let entry = entries.get(node)?;
             let copy = entry.copy.clone()?;
-            // A vital with the same digest says that the inventory was still true then.
+            // Node metadata with the same digest proves that the inventory was still current at
+            // that time.
             let vital = vitals
                 .get(node)
                 .filter(|it| it.vitals.guests.is_some_and(|it| it.digest == copy.digest));
@@ -184,7 +190,8 @@ impl Survey {
         }
     }
 
-    /// Asks a followed node again at once. The next callers wait for its answer, as for a first one.
+    /// Queries a watched node again immediately. The next callers wait for its response, as for a
+    /// first one.
     pub(super) fn refresh(self: &Arc<Self>, node: NodeId) {
         self.change(node, |entry| {
             if matches!(entry.task, Some((_, false))) {
@@ -193,7 +200,7 @@ impl Survey {
         });
     }
 
-    /// Ends leases, and starts a task anew when its node goes away or comes back.
+    /// Expires leases, and restarts a node's task when the node goes offline or comes back.
     pub(super) async fn run(self: &Arc<Self>) {
         let mut standings = self.membership.members.changing_standings();
         loop {
@@ -221,7 +228,7 @@ impl Survey {
         }
     }
 
-    /// Ends all tasks.
+    /// Stops all tasks.
     pub(super) fn end(&self) {
         self.entries().clear();
     }
@@ -246,14 +253,14 @@ impl Survey {
         self.spawn(node, entry, is_away(standing));
     }
 
-    /// Replaces the task of a node, and has callers wait for its first attempt.
+    /// Replaces a node's task, and makes callers wait for its first attempt.
     fn spawn(self: &Arc<Self>, node: NodeId, entry: &mut Entry, is_away: bool) {
         let task = tokio::spawn(self.clone().attend(node, is_away));
         entry.task = Some((AbortOnDropHandle::new(task), is_away));
         entry.awaited = Some(Instant::now() + PATIENCE);
     }
 
-    /// Notes that changes of a node do not arrive any more. They did until it was last heard.
+    /// Marks a node's inventory as no longer live. It was current until the node was last seen.
     fn interrupt(&self, entry: &mut Entry, standing: Option<&Standing>) {
         if let (true, Some(copy)) = (std::mem::take(&mut entry.is_live), &mut entry.copy) {
             copy.true_ms = copy.true_ms.max(self.heard_ms(standing));
@@ -279,7 +286,7 @@ impl Survey {
         }
     }
 
-    /// Asks a node once. Answers with the size of its answer.
+    /// Polls a node once. Returns the size of the response in bytes.
     async fn look(&self, node: NodeId, waits: bool) -> Option<usize> {
         let before = self.entries().get(&node)?.copy.clone();
         let (digest, sample) =
@@ -321,7 +328,8 @@ impl Survey {
         Some(bytes)
     }
 
-    /// Asks the keepers of a node, and takes the latest inventory that the node has signed.
+    /// Queries a node's inventory replicas, and adopts the newest inventory that the node has
+    /// signed.
     async fn recall(&self, node: NodeId) -> Option<()> {
         let (question, me) = (Question::Recall(node), self.membership.me);
         let others = keepers(node, self.membership.members.alive().into_iter().chain([me]), ASKED);
@@ -378,17 +386,18 @@ impl Survey {
         });
     }
 
-    /// Has open pages look again. A node without engines changes none.
+    /// Notifies open web pages of a change. A node without engines affects none.
     fn tell_news(&self, inventory: &Inventory) {
         if !inventory.sources.is_empty() {
             self.news.send_modify(|count| *count += 1);
         }
     }
 
-    /// When a node was last heard, in milliseconds since 1970; 0 for never.
+    /// Returns when a node was last seen, in Unix milliseconds, or 0 if never.
     fn heard_ms(&self, standing: Option<&Standing>) -> u64 {
         let now = self.node.now();
-        // Most members are seldom heard directly, but their neighbours miss them within seconds.
+        // Most members are rarely heard from directly, but their neighbours detect a failure within
+        // seconds.
         let missed = standing.filter(|it| it.was_alive && is_away(Some(it)));
         let missed = missed.map(|it| it.since.saturating_sub(MISSED_WITHIN));
         let heard = standing.and_then(|it| it.heard).max(missed);

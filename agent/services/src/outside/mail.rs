@@ -1,4 +1,4 @@
-//! Mail, and its way to a mail server (RFC 5321).
+//! Composes mail and sends it over SMTP (RFC 5321).
 
 use std::fmt::Debug;
 use std::io;
@@ -23,16 +23,16 @@ use tracing::warn;
 
 use super::Outside;
 
-/// How long a server that has taken the mail may take to say goodbye.
+/// Timeout for `QUIT` after the server has accepted the mail.
 const GOODBYE_MAX: Duration = Duration::from_secs(1);
 
-/// How much a server may say on one connection, in bytes.
+/// Maximum number of bytes read from the server per connection.
 const READ_BYTES_MAX: u64 = 256 * 1024;
 
-/// One mail with these letters.
+/// Builds one mail from these notifications.
 ///
 /// # Errors
-/// An address is none that mail can be sent to.
+/// A sender or recipient address is invalid.
 pub fn compose(mail: &Mail, letters: &[Letter]) -> Result<Message, String> {
     let address = |text: &str| {
         text.parse().map_err(|error| format!("{text} is no address for mail: {error}"))
@@ -51,10 +51,11 @@ pub fn compose(mail: &Mail, letters: &[Letter]) -> Result<Message, String> {
 }
 
 impl Outside {
-    /// Hands a mail to a mail server.
+    /// Sends a mail through an SMTP server.
     ///
     /// # Errors
-    /// The server cannot be reached or trusted, or refuses the user or the mail; with its own words.
+    /// The server is unreachable or untrusted, or rejects the user or the mail. The error includes
+    /// the server's reply.
     pub async fn send_mail(&self, to: &Smtp, mail: &Message) -> Result<(), String> {
         let (stream, hello) =
             (self.connect(&to.server, to.port()).await?, ClientId::Domain(host_name()));
@@ -68,7 +69,7 @@ impl Outside {
                 AsyncSmtpConnection::connect_with_transport(stream, &hello).await?;
             if to.mode == Security::Starttls {
                 let name = to.server.clone();
-                // This reads the certificate authorities of the host.
+                // Blocks while it loads the host's root certificates.
                 let tls = spawn_blocking(move || TlsParameters::new(name)).await??;
                 connection.starttls(tls, &hello).await?;
             }
@@ -87,8 +88,8 @@ impl Outside {
     }
 }
 
-/// Sends a mail to all recipients that the server takes: one address that does not exist any more must not keep it
-/// from the others.
+/// Sends a mail to every recipient that the server accepts, so that one stale address does not
+/// block the others.
 async fn hand_over(
     connection: &mut AsyncSmtpConnection,
     mail: &Message,
@@ -119,7 +120,8 @@ async fn hand_over(
     connection.message(&text).await.map(drop)
 }
 
-/// A connection that ends after [`READ_BYTES_MAX`]. lettre reads a line to its end before it looks at its length.
+/// A stream that reports EOF after [`READ_BYTES_MAX`]. Needed because lettre reads a whole line
+/// before it checks the length.
 #[derive(Debug)]
 struct Bounded<S> {
     stream: Take<S>,

@@ -1,7 +1,8 @@
-//! Servers that are no members: CAs, and those that take notifications and metrics.
+//! Outbound clients for external servers: CAs, notification targets and metric servers.
 //!
-//! Settings say where they are, so nothing that a target answers is shown but its status, and no redirect is
-//! followed. The caller bounds the time. Errors are words for people, and quote no secret.
+//! The addresses come from the settings, so only the status of a response is ever shown, and
+//! redirects are not followed. The caller applies the timeout. Errors are human-readable and never
+//! contain a secret.
 
 mod mail;
 mod session;
@@ -24,14 +25,16 @@ pub use mail::compose;
 pub use session::Session;
 pub use web::Http;
 
-/// How many names are looked up at once. Each holds a thread, and the mesh needs threads for its own names.
+/// Maximum number of concurrent DNS lookups. Each blocks a thread, and the mesh needs threads for
+/// its own lookups.
 const LOOKUPS_MAX: usize = 2;
 
-/// How many addresses of a server are tried, and how long after each other (RFC 8305, section 5).
+/// Maximum number of addresses tried per server. Attempts are staggered by `ATTEMPT_DELAY` (RFC
+/// 8305, section 5).
 const ADDRESSES_MAX: usize = 8;
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// The way to such servers. Cheap to clone.
+/// A client for connections to external servers. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Outside {
     lookups: Arc<Semaphore>,
@@ -45,10 +48,10 @@ impl Default for Outside {
 }
 
 impl Outside {
-    /// Sends a text on a connection of its own.
+    /// Sends a string over a new TCP connection.
     ///
     /// # Errors
-    /// The server cannot be reached, or hangs up.
+    /// The server is unreachable or closes the connection.
     pub async fn send_text(&self, host: &str, port: u16, text: &str) -> Result<(), String> {
         let mut stream = self.connect(host, port).await?;
         stream
@@ -57,10 +60,10 @@ impl Outside {
             .map_err(|error| format!("the server hung up: {error}"))
     }
 
-    /// Sends packets of UDP. Nothing tells that they arrived.
+    /// Sends UDP packets. Delivery is not confirmed.
     ///
     /// # Errors
-    /// This host knows at once that the server cannot be reached.
+    /// The local host reports immediately that the server is unreachable.
     pub async fn send_packets(
         &self,
         host: &str,
@@ -82,10 +85,10 @@ impl Outside {
         sending.await.map_err(unreached)
     }
 
-    /// Shakes hands with a server, whatever its certificate is.
+    /// Performs a TLS handshake without verifying the server's certificate.
     ///
     /// # Errors
-    /// It does not speak TLS.
+    /// The server does not speak TLS.
     pub async fn secure_any(
         &self,
         stream: TcpStream,
@@ -94,10 +97,10 @@ impl Outside {
         tls::secure(stream, host, None).await
     }
 
-    /// The certificate that a server shows for this name, in DER.
+    /// Fetches the DER certificate that a server presents for the SNI name `name`.
     ///
     /// # Errors
-    /// The server cannot be reached, or does not speak TLS.
+    /// The server is unreachable or does not speak TLS.
     pub async fn certificate_of(
         &self,
         host: &str,
@@ -121,7 +124,7 @@ impl Outside {
         attempts.await.map(|(stream, _)| stream).map_err(unreached)
     }
 
-    /// The addresses of a server; at least one.
+    /// Resolves `host` to at least one address.
     async fn addresses(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
         if let Ok(ip) = host.parse() {
             return Ok(vec![SocketAddr::new(ip, port)]);

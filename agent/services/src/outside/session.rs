@@ -1,4 +1,4 @@
-//! Requests over HTTPS one after the other, on a connection that is kept.
+//! Sequential HTTPS requests over a keep-alive connection.
 
 use std::sync::Arc;
 
@@ -13,13 +13,13 @@ use rustls::pki_types::pem::PemObject as _;
 use super::web::{Http, made};
 use super::{Outside, tls};
 
-/// How long an answer may be, in bytes.
+/// Maximum size of a response body, in bytes.
 const ANSWER_BYTES_MAX: usize = 128 * 1024;
 
-/// Requests to servers that one set of roots verifies.
+/// An HTTPS client that verifies servers against one set of root certificates.
 pub struct Session {
     outside: Outside,
-    /// `None` for the roots of this host.
+    /// `None` uses the host's root certificates.
     roots: Option<Arc<RootCertStore>>,
     kept: Option<Connection>,
 }
@@ -30,7 +30,7 @@ struct Connection {
 }
 
 impl Outside {
-    /// A session that trusts these roots in PEM, or those of this host.
+    /// Creates a session that trusts the given PEM roots, or the host's roots if `roots` is `None`.
     pub fn session(&self, roots: Option<&str>) -> Session {
         let roots = roots.map(|pem| {
             let mut roots = RootCertStore::empty();
@@ -44,10 +44,11 @@ impl Outside {
 }
 
 impl Session {
-    /// Sends a request, and reads the whole answer.
+    /// Sends a request and reads the whole response.
     ///
     /// # Errors
-    /// The server cannot be reached or trusted, or hangs up. It may have got the request.
+    /// The server is unreachable or untrusted, or closes the connection. It may still have received
+    /// the request.
     pub async fn send(&mut self, request: &WebRequest) -> Result<Response<Bytes>, String> {
         let url = request.url.parse::<Uri>().ok().filter(|url| url.scheme_str() == Some("https"));
         let url = url.ok_or("the address does not begin with https://")?;

@@ -1,4 +1,4 @@
-//! TLS with servers, by the certificate authorities that this host trusts.
+//! TLS client handshakes, verified against the host's root certificates.
 
 use std::io;
 use std::sync::Arc;
@@ -17,15 +17,15 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// For how long the authorities are used before they are read again.
+/// How long the root certificates are cached before they are reloaded.
 const FRESH_FOR: Duration = Duration::from_secs(300);
 
-/// The authorities of this host, and when they were read.
+/// A cache of the host's root certificates, with their load time.
 #[derive(Debug, Default)]
 pub(super) struct Roots(Mutex<Option<(Instant, Arc<RootCertStore>)>>);
 
 impl Roots {
-    /// Shakes hands with the server of this name.
+    /// Performs a TLS handshake with `host`. Verifies its certificate if `is_verified`.
     pub(super) async fn secure(
         &self,
         stream: TcpStream,
@@ -35,7 +35,7 @@ impl Roots {
         let roots = if is_verified { Some(self.current().await?) } else { None };
         let secured = secure(stream, host, roots).await;
         if secured.is_err() {
-            // Somebody may add the missing authority before the next attempt.
+            // Clear the cache: the missing CA may be installed before the next attempt.
             *self.0.lock().await = None;
         }
         secured
@@ -54,7 +54,8 @@ impl Roots {
     }
 }
 
-/// Shakes hands with a server that these roots verify. Without roots it takes any server.
+/// Performs a TLS handshake and verifies the server against `roots`. `None` accepts any
+/// certificate.
 pub(super) async fn secure(
     stream: TcpStream,
     host: &str,
@@ -73,7 +74,7 @@ pub(super) async fn secure(
     connector.connect(name, stream).await
 }
 
-/// Takes any certificate.
+/// A verifier that accepts any certificate.
 #[derive(Debug)]
 struct AnyCertificate(WebPkiSupportedAlgorithms);
 

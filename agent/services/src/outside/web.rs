@@ -1,4 +1,4 @@
-//! One HTTP request on a connection of its own.
+//! An HTTP client that opens a new connection for each request.
 
 use std::io::Read as _;
 
@@ -21,7 +21,7 @@ impl Outside {
     /// Sends a request.
     ///
     /// # Errors
-    /// It is not well-formed, the server cannot be reached or trusted, or its status tells no success.
+    /// The request is malformed, the server is unreachable or untrusted, or the status is not 2xx.
     pub async fn send_request(&self, request: &WebRequest) -> Result<(), String> {
         let url: Uri =
             request.url.parse().map_err(|error| format!("the address is wrong: {error}"))?;
@@ -80,14 +80,14 @@ async fn exchange(
     Ok(Http::over(stream).await?.send(request).await?.status())
 }
 
-/// A connection that speaks HTTP/1.1. It ends when it is dropped, and the bodies of its answers with it.
+/// An HTTP/1.1 client connection. Dropping it closes the connection and ends its response bodies.
 pub struct Http {
     sender: SendRequest<Full<Bytes>>,
     _driving: AbortOnDropHandle<hyper::Result<()>>,
 }
 
 impl Http {
-    /// Begins to speak over a stream.
+    /// Starts an HTTP/1.1 connection over `stream`.
     ///
     /// # Errors
     /// The stream fails.
@@ -98,10 +98,10 @@ impl Http {
         Ok(Self { sender, _driving: AbortOnDropHandle::new(tokio::spawn(driver)) })
     }
 
-    /// Sends a request, and returns when its answer begins.
+    /// Sends a request and returns once the response headers arrive.
     ///
     /// # Errors
-    /// The server hangs up, or does not speak HTTP.
+    /// The server closes the connection or does not speak HTTP.
     pub async fn send(
         &mut self,
         request: Request<Full<Bytes>>,

@@ -1,4 +1,4 @@
-//! Which nodes lack changes, and whether the history is what its writers signed.
+//! The page that shows replication lag and verifies the signatures in the history.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -10,14 +10,14 @@ use peerage_server::api::Answer;
 use super::page;
 use crate::view::View;
 
-/// Where the page is.
+/// URL path of the page.
 pub(crate) const PATH: &str = "/checks";
 
 pub(crate) async fn show(view: View) -> Response {
     checks(&view, None).await
 }
 
-/// Checks the signatures. That takes long, so an open page does not do it again at each change.
+/// Verifies the signatures. This is slow, so it runs only on POST and not on every live refresh.
 pub(crate) async fn verify(view: View) -> Response {
     checks(&view, Some(view.ask(VerifyHistory {}).await)).await
 }

@@ -1,4 +1,4 @@
-//! All settings as they were at a time: first what differs from now, then the way back.
+//! The rollback page: previews the differences to an earlier time, then reverts all settings to it.
 
 use std::collections::BTreeMap;
 
@@ -17,15 +17,15 @@ use super::{Difference, SHOWN_MAX, page, preview, written};
 use crate::page::field;
 use crate::view::View;
 
-/// Where the page is.
+/// URL path of the page.
 pub(crate) const PATH: &str = "/earlier";
 
-/// What the form says.
+/// The fields of the rollback form.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Filled {
     at: String,
-    /// Whether the reader has seen what would change.
+    /// Whether the user has seen the preview.
     seen: bool,
 }
 
@@ -37,7 +37,7 @@ pub(crate) async fn go_back(view: View, Form(filled): Form<Filled>) -> Response 
     let going = async {
         let wrong = |error: SinceError| ApiError::new(ErrorCode::BadRequest, error.to_string());
         let at = filled.at.trim().parse::<Since>().map_err(wrong)?;
-        // The preview sends the time itself, so that the write does what was shown.
+        // The preview submits an absolute time, so that the write matches what was shown.
         let at = Since::At(at.ms(view.agent.now_ms()));
         let request = RevertSettings {
             at,
@@ -93,7 +93,7 @@ async fn differences(view: &View, at: Since, would: &WentBack) -> Markup {
     }
 }
 
-/// What the fields that go back say now, or at a time.
+/// Fetches the values of the reverted fields at `at`, or their current values if it is `None`.
 async fn values(view: &View, at: Option<Since>, back: &[DocumentBack]) -> BTreeMap<String, Fields> {
     let back: BTreeMap<_, _> = back.iter().map(|back| (&back.path, back)).collect();
     let changed = |Document { path, mut fields, .. }| {

@@ -1,4 +1,4 @@
-//! Many documents out of one text: first what would change, then the write.
+//! The import page: previews the documents in a pasted text, then writes them.
 
 use axum::extract::Form;
 use axum::response::Response;
@@ -15,15 +15,15 @@ use super::{Difference, SHOWN_MAX, page, preview, written};
 use crate::page::field;
 use crate::view::View;
 
-/// Where the page is.
+/// URL path of the page.
 pub(crate) const PATH: &str = "/import";
 
-/// What the form says.
+/// The fields of the import form.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Filled {
     text: String,
-    /// Whether the reader has seen what would change.
+    /// Whether the user has seen the preview.
     seen: bool,
 }
 
@@ -54,7 +54,7 @@ fn form(view: &View, text: &str, would: Option<Answer<Applied>>) -> Response {
     let difference =
         |PlannedChange { path, set, was, .. }| Difference { path, before: was, after: set };
     let example = "[\"shares/nas1\"]\nserver = \"10.0.0.9\"";
-    // A browser leaves the first line break out.
+    // Browsers drop the first newline in a textarea.
     let area = html! { textarea #text name="text" rows="12" required spellcheck="false" placeholder=(example) { "\n" (text) } };
     let save = html! { button.btn.primary name="seen" value="true" { ((settings.save)(view.current().count())) } };
     let panels = html! {

@@ -1,4 +1,4 @@
-//! The pages on all settings at once: an import, going back to a time, and checks of copies and history.
+//! Pages that act on all settings at once: import, rollback, and checks of replication and history.
 
 pub(super) mod checks;
 pub(super) mod earlier;
@@ -14,11 +14,11 @@ use super::page::{answering, wrong};
 use super::value::in_line;
 use super::view::View;
 
-/// How many documents a preview shows, and how many characters of each.
+/// Maximum number of documents in a preview. `FIELDS_CHARS_MAX` limits the characters of each.
 const SHOWN_MAX: usize = 500;
 const FIELDS_CHARS_MAX: usize = 400;
 
-/// The panel that leads to these pages.
+/// Renders the panel that links to these pages.
 pub(super) fn panel(view: &View) -> Markup {
     let words = &view.words().all_settings;
     html! {
@@ -34,7 +34,7 @@ pub(super) fn panel(view: &View) -> Markup {
     }
 }
 
-/// One of these pages.
+/// Renders the common layout of these pages.
 fn page(view: &View, title: &str, error: Option<&ApiError>, panels: &Markup) -> Response {
     let content = html! {
         p.crumb {
@@ -54,7 +54,7 @@ struct Difference {
     after: Fields,
 }
 
-/// The first differences of a write to so many documents, above the button that makes it.
+/// Renders the first differences of a write to `count` documents, above its submit button.
 fn preview(view: &View, first: &[Difference], count: usize, button: &Markup) -> Markup {
     let words = view.words();
     html! {
@@ -76,7 +76,7 @@ fn preview(view: &View, first: &[Difference], count: usize, button: &Markup) -> 
     }
 }
 
-/// The page after a write to so many documents.
+/// Renders the result page of a write to `count` documents.
 fn written(view: &View, title: &str, count: usize) -> Response {
     let heading = (view.words().all_settings.written)(count);
     page(view, title, None, &super::page::panel(&heading, &view.receipt()))

@@ -1,4 +1,5 @@
-//! The page of ACME accounts. Nobody agrees to terms before the page has shown where they are.
+//! The page of ACME accounts. The user can agree to a CA's terms only after the page has linked to
+//! them.
 
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -25,7 +26,7 @@ pub(super) enum Deed {
     Remove,
 }
 
-/// What a form sends.
+/// The fields of the account forms.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Typed {
@@ -153,7 +154,8 @@ fn panel(view: &View, account: &AcmeAccount) -> Markup {
     }
 }
 
-/// The form for a new account. `terms` is the refusal that says where the terms are.
+/// Renders the form for a new account. `terms` is the error message that contains the URL of the
+/// terms.
 fn form(view: &View, typed: &Typed, terms: Option<&str>) -> Markup {
     let words = &view.words().certs;
     html! {

@@ -1,4 +1,4 @@
-//! The page of the Data Center's own CA: its roots, and the way through a rotation.
+//! The page of the internal CA: its roots and their rotation.
 
 use axum::extract::Form;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
@@ -16,7 +16,7 @@ use crate::view::View;
 pub(super) const FINISH: &str = "/ca/finish";
 pub(super) const ROOTS: &str = "/ca/root.crt";
 
-/// What a form sends.
+/// The fields of the CA forms.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Typed {
@@ -74,7 +74,8 @@ pub(super) async fn download(view: View) -> Response {
     }
 }
 
-/// What a person has to do about the CA, for a to-do list or a notice.
+/// Renders the action that the CA needs from an administrator, if any, for the health list or a
+/// notice.
 pub(super) fn task(view: &View, ca: &Ca) -> Option<Markup> {
     let (words, is_rotating) = (&view.words().certs, ca.awaits_finish());
     let state = match ca.known_to.as_slice() {

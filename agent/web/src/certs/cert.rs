@@ -1,4 +1,5 @@
-//! The page of one certificate. Where each node has its own, it shows the worst, or that of a chosen node.
+//! The page of one certificate. For per-node certificates, it shows the instance in the worst state
+//! or that of a selected node.
 
 use axum::extract::{Form, Path, Query};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -16,7 +17,7 @@ use super::{CERTS, Doubt, TOPIC, below, crumbs, modify, wish};
 use crate::page::{answering, field, wrong};
 use crate::view::View;
 
-/// How many nodes are listed, those that lack the certificate first.
+/// Maximum number of nodes listed. Those that lack the certificate come first.
 const NODES_MAX: usize = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -28,11 +29,11 @@ pub(super) enum Deed {
     Remove,
 }
 
-/// What the URL or a form says.
+/// The parameters from the query or a form.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Chosen {
-    /// The node whose own certificate is meant; empty for all.
+    /// The node whose instance is selected. Empty selects all.
     on: String,
     reason: RevocationReason,
 }

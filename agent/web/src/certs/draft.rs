@@ -1,4 +1,5 @@
-//! The form of a certificate or a plugin, made of the rules of its section. Only what was changed in it is written.
+//! The form for a certificate or a plugin, generated from its section's schema. Only changed fields
+//! are written.
 
 use maud::{Markup, html};
 use peerage_api::settings::Fields;
@@ -12,10 +13,10 @@ use crate::page::field;
 use crate::section::{Offer, said, text_of_field};
 use crate::view::View;
 
-/// The fields that stand in sight beside those that are required or set. The others are folded.
+/// Fields that are always visible, in addition to required and set ones. The rest are collapsed.
 const USUAL: [&str; 8] = ["names", "shape", "nodes", "folder", "reload", "web", "listen", "data"];
 
-/// What the URL of a form says: which one to edit, or of which type to add one.
+/// The query of a form page: the name to edit, or the type to add.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Subject {
@@ -24,9 +25,9 @@ pub(super) struct Subject {
     pub(super) kind: Option<String>,
 }
 
-/// What stands in the form.
+/// The current contents of the form.
 pub(super) struct Draft {
-    /// What the paths of its section begin with.
+    /// The path prefix of the section.
     root: &'static str,
     pub(super) name: String,
     pub(super) kind: String,
@@ -47,7 +48,7 @@ impl Draft {
         Self { root, name: name.to_owned(), kind, is_new: false, rows: rows.collect() }
     }
 
-    /// The draft that a form sends, and the value of the button that was pressed.
+    /// Parses a submitted form. Also returns the value of the button that was pressed.
     pub(super) fn sent(root: &'static str, form: Vec<(String, String)>) -> (Self, String) {
         let (rows, others) = sent(form);
         let text = |name: &str| others.get(name).map_or("", |text| text.trim()).to_owned();
@@ -55,12 +56,12 @@ impl Draft {
         (Self { root, name: text("name"), kind: text(TYPE), is_new, rows }, text("button"))
     }
 
-    /// A path in the section, by which its rules are found while there is no name yet.
+    /// Returns a placeholder path in the section, to look up its schema before there is a name.
     fn path(&self) -> String {
         format!("{}draft", self.root)
     }
 
-    /// The fields to set, and those to take away. Adding never changes what has that name already.
+    /// Returns the fields to set and to unset. Fails if a new document's name is taken.
     pub(super) fn changes(&self, exists: bool) -> Answer<(Fields, Vec<String>)> {
         if self.is_new && exists {
             let error =
@@ -74,7 +75,7 @@ impl Draft {
         Ok((set, unset))
     }
 
-    /// The form. `choices` has the names that fields such as `account` may hold.
+    /// Renders the form. `choices` lists the allowed values of fields such as `account`.
     pub(super) fn form(
         &self,
         view: &View,
@@ -113,7 +114,7 @@ impl Draft {
         html! {
             @if self.is_new {
                 nav.sub aria-label=(words.kind) {
-                    // A manual certificate comes only by an import.
+                    // Manual certificates can only be imported.
                     @for one in section.types.iter().filter(|one| one.name != "manual") {
                         a href={ (action) "?type=" (one.name) } title=(said(one.help, view.language))
                             aria-current=[(one.name == self.kind).then_some("page")] { (one.name) }
@@ -137,7 +138,7 @@ impl Draft {
         }
     }
 
-    /// What would change, with the whole draft in hidden fields for the next page.
+    /// Renders the changes, with the whole draft in hidden fields for the next request.
     pub(super) fn diff(&self) -> Markup {
         html! {
             dl.diff {

@@ -1,4 +1,4 @@
-//! The page of all certificates: what needs a person, then those that end first.
+//! The certificate list: those that need attention, then all by expiry.
 
 use axum::extract::Query;
 use axum::response::Response;
@@ -15,30 +15,30 @@ use crate::page::coded;
 use crate::value::cut;
 use crate::view::View;
 
-/// By what certificates can be filtered.
+/// The keys that the filter supports.
 const KEYS: [&str; 4] = ["state", "type", "account", "plugin"];
 
-/// How many certificates a page lists, and how many the inbox.
+/// Rows per page. `INBOX_ROWS` limits the list of certificates that need attention.
 const PAGE_ROWS: usize = 50;
 const INBOX_ROWS: usize = 10;
 
-/// How much of its names a row shows.
+/// Maximum number of characters of a certificate's names in a row.
 const NAMES_CHARS_MAX: usize = 80;
 
-/// What the URL says.
+/// The query parameters of the list.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Wanted {
     /// The filter.
     q: String,
-    /// How many pages come before this one.
+    /// The zero-based page number.
     page: usize,
 }
 
-/// What needs a person or ends soon.
+/// The certificates that need attention or expire soon.
 pub(crate) struct Inbox {
     pub(crate) count: usize,
-    /// The items of a to-do list.
+    /// The rendered `<li>` items for the health list.
     pub(crate) items: Markup,
 }
 

@@ -1,4 +1,4 @@
-//! The pages of certificates, of ACME accounts and plugins, and of the Data Center's CA.
+//! Pages for certificates, ACME accounts and plugins, and the internal CA.
 
 mod accounts;
 mod ca;
@@ -49,22 +49,23 @@ pub(super) fn routes() -> Router<Agent> {
         .route(ca::ROOTS, get(ca::download))
 }
 
-/// The right to change a certificate; with the empty name also accounts, plugins and the CA.
+/// Returns the privilege to modify a certificate. The empty name also covers accounts, plugins and
+/// the CA.
 fn modify(name: &str) -> Right<'_> {
     Verb::modify(Area::Cert).on(Resource::Cert(name))
 }
 
-/// The path of what has this name in a list.
+/// Returns the URL path of the item `name` below the path `list`.
 fn below(list: &str, name: &str) -> String {
     format!("{list}/{}", url_encoded(name, false))
 }
 
-/// The values of a field that takes several, divided by commas or spaces.
+/// Splits a multi-value field at commas and whitespace.
 fn values(text: &str) -> Vec<String> {
     text.replace(',', " ").split_whitespace().map(str::to_owned).collect()
 }
 
-/// One of the four pages of the tab.
+/// Renders one of the four pages of the Certificates tab.
 async fn tab(view: &View, here: &str, error: Option<&ApiError>, content: &Markup) -> Response {
     let words = &view.words().certs;
     let pages = [
@@ -91,7 +92,7 @@ fn crumbs(view: &View) -> Markup {
     html! { p.crumb { a href="/" { (view.datacenter()) } a href=(CERTS) { (view.words().certs.certs) } } }
 }
 
-/// A page for one form.
+/// Renders a page that contains a single form.
 fn sheet(view: &View, title: &str, error: Option<&ApiError>, form: &Markup) -> Response {
     let content = html! {
         (crumbs(view))
@@ -101,13 +102,13 @@ fn sheet(view: &View, title: &str, error: Option<&ApiError>, form: &Markup) -> R
     answering(error, view.framed(title, TOPIC, None, &content))
 }
 
-/// What is asked before something that cannot be undone.
+/// A confirmation page for an irreversible action.
 struct Doubt<'d> {
     title: String,
     means: Markup,
-    /// Where the form is sent.
+    /// The URL that the form posts to.
     action: &'d str,
-    /// Where Cancel leads.
+    /// The URL of the Cancel button.
     back: &'d str,
 }
 

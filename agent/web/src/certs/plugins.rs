@@ -1,4 +1,4 @@
-//! The pages of ACME plugins: the list, the form, and what a test found.
+//! Pages for ACME plugins: the list, the form and the test results.
 
 use axum::extract::{Form, Path, Query};
 use axum::response::{IntoResponse, Redirect, Response};

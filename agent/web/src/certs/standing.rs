@@ -1,4 +1,4 @@
-//! How a certificate stands: its state, its steps, and what each node saw in the pre-flight.
+//! Renders a certificate's status: its state, its order steps and each node's pre-flight results.
 
 use maud::{Markup, html};
 use peerage_api::Since;
@@ -7,7 +7,7 @@ use peerage_api::certs::{Cert, CertInstance, CertState, Finding, Step};
 use crate::page::{coded, sentence};
 use crate::view::View;
 
-/// The class of a state in the stylesheet, and its word.
+/// Returns the CSS class and the label of a state.
 pub(super) fn look(view: &View, state: CertState) -> (&'static str, &'static str) {
     let words = &view.words().certs;
     match state {
@@ -28,22 +28,22 @@ pub(super) fn state(view: &View, state: CertState) -> Markup {
     html! { span.s.(class) data-mark { (word) } }
 }
 
-/// A time in milliseconds since 1970; nothing where it is unknown.
+/// Renders a time in Unix milliseconds, or nothing if it is unknown.
 pub(super) fn moment(view: &View, at_ms: Option<u64>) -> Markup {
     at_ms.map(|at_ms| view.time(&Since::At(at_ms).to_string())).unwrap_or_default()
 }
 
-/// A reason in the words of the api or of the CA, which are English.
+/// Renders a reason from the API or the CA, marked as English.
 pub(super) fn why(why: Option<&str>) -> Markup {
     html! { @if let Some(why) = why { p.break lang="en" { (coded(&sentence(why))) } } }
 }
 
-/// A field that holds a text.
+/// Returns a string field of a certificate.
 pub(super) fn text<'c>(cert: &'c Cert, field: &str) -> Option<&'c str> {
     cert.fields.get(field)?.as_str()
 }
 
-/// Its names, with their placeholders.
+/// Returns a certificate's names, with placeholders unexpanded.
 pub(super) fn names(cert: &Cert) -> String {
     let names = cert.fields.get("names").and_then(|names| names.as_array()).into_iter().flatten();
     Vec::from_iter(names.filter_map(|name| name.as_str())).join(", ")
@@ -57,7 +57,7 @@ pub(super) fn issuer<'c>(view: &View, cert: &'c Cert) -> &'c str {
     }
 }
 
-/// The steps to the next certificate. An error stands at the step that it stopped.
+/// Renders the steps of the current order. An error appears at the step that failed.
 pub(super) fn steps(view: &View, cert: &Cert, instance: &CertInstance) -> Markup {
     let words = &view.words().certs;
     let steps: &[Step] = match text(cert, "type") {
@@ -98,7 +98,7 @@ fn step_name(view: &View, step: Step) -> &'static str {
     }
 }
 
-/// The pre-flight, with a row for what each node saw.
+/// Renders the pre-flight results, one row per finding.
 pub(super) fn findings(view: &View, findings: &[Finding]) -> Markup {
     let words = &view.words().certs;
     html! {

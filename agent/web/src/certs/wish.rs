@@ -1,4 +1,4 @@
-//! Adds or changes a certificate: first the form, then the plan, and only then the write.
+//! The page that adds or changes a certificate, in three steps: form, plan, write.
 
 use axum::extract::{Form, Query};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -60,7 +60,7 @@ async fn form(view: &View, draft: &Draft, error: Option<&ApiError>) -> Response 
         (view.listed(ListAccounts {}).await, view.listed(ListPlugins {}).await);
     let has_ca = view.ask(GetCa {}).await.is_ok();
     let lacking = match draft.kind.as_str() {
-        // Who has rights on single certificates sees neither accounts nor the CA.
+        // A user with privileges on single certificates can see neither the accounts nor the CA.
         _ if view.why_not(modify("")).is_some() => None,
         "acme" if accounts.is_empty() => Some((ACCOUNTS, words.add_account)),
         "acme" if plugins.is_empty() => Some((PLUGINS, words.add_plugin)),

@@ -1,4 +1,4 @@
-//! The page of one guest: its state, its load, what happened to it, and its power.
+//! The page of one guest: state, load, events and power actions.
 
 use std::time::Duration;
 
@@ -20,10 +20,11 @@ use crate::page::{answering, coded, sentence, wrong};
 use crate::state::page_of_guest;
 use crate::view::View;
 
-/// How long the page waits for an action. After that it follows the guest, and its events tell the result.
+/// How long the page waits for an action. After that, live updates and the guest's events show the
+/// result.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// The size of a chart, in its own units.
+/// Size of a chart, in SVG user units.
 const CHART_WIDTH: f64 = 100.0;
 const CHART_HEIGHT: f64 = 20.0;
 
@@ -107,7 +108,7 @@ fn page(view: &View, detail: &GuestDetail, error: Option<&ApiError>) -> Response
     answering(error, view.framed(&guest.name, TOPIC, Some(&guest.node_id), &content))
 }
 
-/// The actions that can be done now. A kill leads to a preview.
+/// Renders buttons for the actions that are possible now. A forced stop leads to a preview.
 fn buttons(view: &View, guest: &Guest) -> Markup {
     let fits = |action: &Action| action.need(guest.engine, guest.state) == Need::Engine;
     html! {
@@ -154,7 +155,8 @@ fn load(view: &View, GuestDetail { guest, samples, .. }: &GuestDetail) -> Markup
     }
 }
 
-/// A line from zero up to the largest value, or up to `top_min`. The latest sample is at the right end.
+/// Renders a sparkline, scaled from zero to the largest value but at least to `top_min`. The latest
+/// sample is on the right.
 fn chart(samples: &[Sample], top_min: f64, value: fn(&Sample) -> Option<f64>) -> Markup {
     let top = samples.iter().filter_map(value).fold(top_min, f64::max);
     let point = |(back, sample): (usize, &Sample)| {

@@ -1,4 +1,4 @@
-//! The page of all guests: filtered by the URL, in pages.
+//! The paginated guest list, filtered by the query string.
 
 use axum::extract::Query;
 use axum::response::Response;
@@ -15,16 +15,16 @@ use crate::datacenter::Tab;
 use crate::page::{answering, wrong};
 use crate::view::View;
 
-/// How many guests one page shows.
+/// Number of guests per page.
 const PAGE: usize = 100;
 
-/// What the URL says.
+/// The query parameters of the list.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Wanted {
     /// The filter.
     q: String,
-    /// How many guests that fit stand on the pages before this one.
+    /// The offset of this page among the matching guests.
     from: usize,
 }
 

@@ -1,4 +1,5 @@
-//! Draining a node and ending its maintenance: first the plan, then the page of the node, which follows the guests.
+//! Pages that drain a node and end its maintenance. They show the plan first, then redirect to the
+//! node's page, which shows the progress.
 
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -60,7 +61,8 @@ fn begun(view: &View, node: &str, answer: &Answer<DrainReport>) -> Response {
     }
 }
 
-/// The plan. Where there is none, since the node does not answer, the mark alone can be set or taken.
+/// Renders the plan. If the node is unreachable and there is none, only the maintenance mark can be
+/// set or cleared.
 fn page(view: &View, node: &str, drains: bool, plan: &Answer<DrainReport>) -> Response {
     let member = match view.member(node) {
         Ok(member) => member,

@@ -1,4 +1,4 @@
-//! The pages of guests: the list, one guest, power for several, and the maintenance of a node.
+//! Pages for guests: the list, one guest, bulk power actions, and node maintenance.
 
 mod guest;
 mod list;

@@ -1,4 +1,4 @@
-//! What the page of a node shows of its guests, its engines, its tags and its maintenance.
+//! The parts of a node's page about its guests, engines, tags and maintenance.
 
 use maud::{Markup, html};
 use peerage_api::guests::{GetTree, Health, Phase};
@@ -9,10 +9,10 @@ use super::parts::{list_of, table, troubles};
 use super::tags;
 use crate::view::View;
 
-/// How many guests the page of a node shows.
+/// Maximum number of guests on a node's page.
 const SHOWN_MAX: usize = 20;
 
-/// The panels of a member.
+/// Renders the guests and tags panels of a member.
 pub(crate) async fn of_node(view: &View, member: &Member) -> Markup {
     if member.state.is_gone() {
         return Markup::default();
@@ -46,7 +46,7 @@ pub(crate) async fn of_node(view: &View, member: &Member) -> Markup {
     }
 }
 
-/// The buttons that lead into a maintenance, and out of it.
+/// Renders the buttons that start and end maintenance.
 pub(crate) fn to_maintenance(view: &View, member: &Member) -> Markup {
     let (words, phase) = (&view.words().guests, member.maintenance.as_ref().map(|it| it.phase));
     html! {

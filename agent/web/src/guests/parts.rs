@@ -1,4 +1,4 @@
-//! The pieces that the pages of guests are made of.
+//! Shared components of the guest pages.
 
 use maud::{Markup, html};
 use peerage_api::guests::{Action, Branch, Guest, Kind};
@@ -13,7 +13,7 @@ use crate::view::View;
 /// The topic of the guide that explains these pages.
 pub(super) const TOPIC: &str = "guests";
 
-/// How many engines and nodes in trouble are told above a list.
+/// Maximum number of engine and node problems shown above a list.
 const TROUBLES_MAX: usize = 5;
 
 pub(super) fn list_of(filter: &str) -> String {
@@ -40,12 +40,12 @@ pub(super) fn state(view: &View, guest: &Guest) -> Markup {
     html! { span.s.(guest_class(guest.state)) data-mark { (view.guest_state_word(guest.state)) } }
 }
 
-/// What a form sends for a guest.
+/// Returns the form value that identifies a guest.
 pub(super) fn value_of(guest: &Guest) -> String {
     format!("{}/{}/{}", guest.node_id, guest.engine, guest.key)
 }
 
-/// Why guests may be missing, or old.
+/// Renders the reasons why guests may be missing or stale.
 pub(super) fn troubles(view: &View, branches: &[Branch]) -> Markup {
     let words = &view.words().guests;
     let mut all = Vec::new();
@@ -77,12 +77,12 @@ pub(super) fn troubles(view: &View, branches: &[Branch]) -> Markup {
     }
 }
 
-/// The guests that a search has found.
+/// Renders the guests in search results.
 pub(crate) fn found(view: &View, guests: &[Guest]) -> Markup {
     html! { section.panel { header { h2 { (view.words().guests.guests) } } (table(view, guests.iter(), false)) } }
 }
 
-/// A table of guests; with `picks`, each has a box to tick.
+/// Renders a table of guests. With `picks`, each row has a checkbox.
 pub(super) fn table<'g>(
     view: &View,
     guests: impl Iterator<Item = &'g Guest>,

@@ -1,4 +1,4 @@
-//! One action for several guests: first the preview, then the outcomes.
+//! Bulk power actions on guests: a preview, then the outcomes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,11 +22,11 @@ use crate::view::View;
 
 pub(super) const PATH: &str = "/guests/power";
 
-/// For how many guests a page asks at most, and for how many at once.
+/// Maximum number of guests per bulk action. `AT_ONCE` limits the concurrency.
 const GUESTS_MAX: usize = 500;
 const AT_ONCE: usize = 8;
 
-/// How long a page waits for outcomes. The actions go on without it.
+/// How long the page waits for outcomes. The actions continue afterwards.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 pub(super) async fn act(view: View, Form(fields): Form<Vec<(String, String)>>) -> Response {
@@ -40,7 +40,8 @@ pub(super) async fn act(view: View, Form(fields): Form<Vec<(String, String)>>) -
     let filter = value("q").unwrap_or_default();
     let ticked: BTreeSet<&str> =
         fields.iter().filter(|field| field.0 == "guest").map(|field| &*field.1).collect();
-    // The preview names each guest, so a guest that fits the filter only later is not touched.
+    // The preview lists each guest explicitly, so a guest that starts to match the filter later is
+    // not affected.
     let operation = value("operation");
     let target =
         Target::of_guests(filter).ok().filter(|_| value("all").is_some() && operation.is_none());
@@ -145,12 +146,13 @@ async fn outcomes(
     view.framed(&title, TOPIC, None, &content)
 }
 
-/// The id for a form, so that a form that is sent twice does its action once.
+/// Returns a random operation ID, which makes resubmitting a form idempotent.
 pub(super) fn new_id() -> String {
     format!("{:016x}", rand::random::<u64>())
 }
 
-/// Asks for an action on these guests. Answers with the outcomes that come in time, by the places of their guests.
+/// Runs an action on these guests. Returns the outcomes that arrive in time, keyed by index in
+/// `guests`.
 pub(super) async fn carry_out(
     view: &View,
     action: Action,

@@ -11,7 +11,8 @@ use serde::Deserialize;
 use crate::page::{field, panel};
 use crate::view::View;
 
-/// What the form says. Only the difference is asked for, so a tag that somebody else gave meanwhile stays.
+/// The tags form. Only the difference is submitted to the API, so a concurrently added tag is
+/// preserved.
 #[derive(Deserialize)]
 pub(super) struct Typed {
     tags: String,
@@ -19,7 +20,7 @@ pub(super) struct Typed {
 }
 
 impl Typed {
-    /// The tags to give, and those to take away.
+    /// Returns the tags to add and those to remove.
     fn difference(&self) -> (Vec<String>, Vec<String>) {
         let list = |text: &str| {
             text.replace(',', " ").split_whitespace().map(str::to_owned).collect::<Vec<_>>()
@@ -32,7 +33,8 @@ impl Typed {
     }
 }
 
-/// The form, below the page at `path`; the tags alone for a reader who may not change them.
+/// Renders the form, which posts below `path`. A user who may not change the tags sees them
+/// read-only.
 pub(super) fn form(view: &View, path: &str, of: Resource<'_>, tags: &[String]) -> Markup {
     let (words, text) = (&view.words().guests, tags.join(" "));
     if view.why_not(Verb::modify(Area::Node).on(of)).is_some() {

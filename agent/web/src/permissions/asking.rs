@@ -1,4 +1,4 @@
-//! The page that asks before something ends for good: it says what that means.
+//! The confirmation page for an irreversible change to users or permissions.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -9,18 +9,19 @@ use crate::datacenter::Tab;
 use crate::page::{answering, wrong};
 use crate::view::View;
 
-/// What is to be thought over.
+/// The content of a confirmation page.
 pub(super) struct Doubt {
     pub(super) title: String,
-    /// What it means, and for whom.
+    /// The explanation of the consequences.
     pub(super) means: Markup,
-    /// What the button says that does it.
+    /// The label of the confirm button.
     pub(super) button: String,
-    /// What the button says that only tries it for a while, where it can be tried.
+    /// The label of the trial button, if the action supports a trial.
     pub(super) trial: Option<&'static str>,
 }
 
-/// Asks whether to do `what` with what has this id. `error` tells why it was refused, if it was.
+/// Renders the confirmation of the action `what` on the item `id`. `error` is why an earlier
+/// attempt failed.
 pub(super) fn page(
     view: &View,
     (what, id): (&str, &str),
@@ -50,7 +51,7 @@ pub(super) fn page(
     answering(error, view.framed(&doubt.title, "rights", None, &content))
 }
 
-/// The way from a page about rights up.
+/// Renders the breadcrumbs of the Permissions pages.
 pub(super) fn crumbs(view: &View) -> Markup {
     html! {
         p.crumb {

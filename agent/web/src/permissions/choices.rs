@@ -1,4 +1,4 @@
-//! Lists to choose from, for fields that also take what is in no list.
+//! The `<datalist>` suggestions for free-text fields.
 
 use std::collections::BTreeSet;
 
@@ -10,34 +10,34 @@ use tokio::task::yield_now;
 
 use crate::view::View;
 
-/// The ids of the lists.
+/// The element IDs of the lists.
 pub(super) const USERS: &str = "users";
 pub(super) const RIGHTS: &str = "rights";
 pub(super) const GRANTEES: &str = "grantees";
 pub(super) const PATHS: &str = "paths";
 
-/// How many members have their paths in the list.
+/// Maximum number of members whose paths are suggested.
 const MEMBERS_MAX: usize = 100;
 
-/// How many documents are looked at for the sections of the settings.
+/// Maximum number of documents scanned to find the sections of the settings.
 const DOCUMENTS_MAX: usize = 1000;
 
 fn list(id: &str, options: impl IntoIterator<Item = String>) -> Markup {
     html! { datalist id=(id) { @for option in options { option value=(option) {} } } }
 }
 
-/// The users, as a question about one may name them.
+/// Renders the suggestions for users, as `user:NAME`.
 pub(super) async fn users(view: &View) -> Markup {
     let users = view.listed(ListUsers {}).await;
     list(USERS, users.into_iter().map(|user| format!("user:{}", user.name)))
 }
 
-/// What can be allowed.
+/// Renders the suggestions for privileges.
 pub(super) fn rights() -> Markup {
     list(RIGHTS, Verb::ALL.map(|verb| verb.to_string()))
 }
 
-/// All to whom a role can be granted.
+/// Renders the suggestions for grantees.
 pub(super) async fn grantees(view: &View) -> Markup {
     let users =
         view.listed(ListUsers {}).await.into_iter().map(|user| format!("user:{}", user.name));
@@ -49,7 +49,7 @@ pub(super) async fn grantees(view: &View) -> Markup {
     list(GRANTEES, users.chain(groups).chain(local).chain(tokens))
 }
 
-/// Paths on which a role is often granted.
+/// Renders the suggestions for paths on which roles are commonly granted.
 pub(super) async fn paths(view: &View) -> Markup {
     let fixed = ["/", "/settings", "/nodes", "/access", "/access/users", "/certs"];
     let nodes = view.current().take(MEMBERS_MAX).map(|member| format!("/nodes/{}", member.name));
@@ -57,7 +57,7 @@ pub(super) async fn paths(view: &View) -> Markup {
     list(PATHS, fixed.map(str::to_owned).into_iter().chain(sections).chain(nodes))
 }
 
-/// What stands before the first `/` of the paths of documents.
+/// Returns the first path segments of the documents that the user may see.
 async fn sections(view: &View) -> BTreeSet<String> {
     let mut sections = BTreeSet::new();
     let listed = view.ask(ListDocuments::default()).await;
@@ -67,7 +67,7 @@ async fn sections(view: &View) -> BTreeSet<String> {
         if sight.shows(&document) {
             sections.extend(document.path.split('/').next().map(str::to_owned));
         }
-        // Others get their turn, however much there is.
+        // Yield, so that a long scan does not starve other tasks.
         yield_now().await;
     }
     sections

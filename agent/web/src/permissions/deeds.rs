@@ -1,4 +1,4 @@
-//! What the forms about rights do: each asks the api for one operation.
+//! The actions of the Permissions forms. Each calls one API operation.
 
 use peerage_api::access::{
     AddGrant, AddGroup, AddRole, AddUser, ChangePassword, EndSession, RemoveGrant, RemoveGroup,
@@ -13,13 +13,13 @@ use super::question::path;
 use crate::change::TRY_SECONDS;
 use crate::view::View;
 
-/// What ends for good, and so is asked for first.
+/// The irreversible actions, which need confirmation.
 pub(super) const ASKED: [&str; 5] = ["end", "revoke", "remove-user", "remove-group", "remove-role"];
 
-/// Does what a form on this page wants.
+/// Runs the action of a submitted form.
 ///
 /// # Errors
-/// Those of the operation; and where the page has no such form.
+/// The operation fails, or the page has no such form.
 pub(super) async fn carry_out(
     view: &View,
     what: &str,
@@ -67,7 +67,7 @@ async fn add(view: &View, what: &str, filled: &Filled) -> Answer<()> {
         "grant" => {
             let to = filled.given("to").unwrap_or_default();
             let request = AddGrant {
-                // A name alone is that of a user.
+                // A name without a prefix is a user.
                 to: if to.contains(':') { to } else { format!("user:{to}") },
                 role: filled.text("role").to_owned(),
                 path: path(filled.text("path")),
@@ -93,8 +93,8 @@ async fn add(view: &View, what: &str, filled: &Filled) -> Answer<()> {
     }
 }
 
-/// What the page of a user changes of it, with the group or session that has this id; `None` for any other
-/// form.
+/// Runs an action of a user's page. `id` names a group or a session. Returns `None` for other
+/// forms.
 async fn change_user(
     view: &View,
     what: &str,
@@ -134,8 +134,7 @@ async fn change_user(
     Some(view.ask(SetUser { user, ..wish }).await.map(drop))
 }
 
-/// What the page of a group changes of it, with the user or group that has this id; `None` for any other
-/// form.
+/// Runs an action of a group's page. `id` names a user or a group. Returns `None` for other forms.
 async fn change_group(
     view: &View,
     what: &str,

@@ -1,5 +1,5 @@
-//! What the forms about rights send, and how one that was refused comes back: open, with all that was typed
-//! but passwords, and with the reason.
+//! Form data and form rendering for the permission pages. A rejected form is shown again, expanded,
+//! with the error and all input except passwords.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,63 +11,63 @@ use serde::Deserialize;
 use super::place::Place;
 use crate::page::{field, wrong};
 
-/// The fields of a form, as they were sent.
+/// The submitted fields of a form.
 #[derive(Debug, Default, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Filled(Vec<(String, String)>);
 
 impl Filled {
-    /// What was typed into a field; empty where there was none of this name.
+    /// Returns the value of a field, or an empty string if the field is missing.
     pub(super) fn text(&self, name: &str) -> &str {
         self.all(name).next().unwrap_or_default()
     }
 
-    /// The same without blanks around it; `None` where nothing was typed.
+    /// Returns the trimmed value of a field, or `None` if it is empty.
     pub(super) fn given(&self, name: &str) -> Option<String> {
         Some(self.text(name).trim().to_owned()).filter(|text| !text.is_empty())
     }
 
-    /// What was chosen of several.
+    /// Returns all values of a multi-value field.
     pub(super) fn all(&self, name: &str) -> impl Iterator<Item = &str> {
         self.0.iter().filter(move |field| field.0 == name).map(|field| field.1.as_str())
     }
 
-    /// The same as texts of their own.
+    /// Returns all values of a multi-value field as owned strings.
     pub(super) fn chosen(&self, name: &str) -> Vec<String> {
         self.all(name).map(str::to_owned).collect()
     }
 
-    /// A text that was changed in the form; `None` where it is what stood there when the page was made, so that
-    /// a change by somebody else meanwhile stays.
+    /// Returns the value of a field if the user edited it. An untouched field yields `None`, so
+    /// that it does not overwrite a concurrent change.
     pub(super) fn changed(&self, name: &str) -> Option<String> {
         let text = self.text(name).trim();
         (text != self.text(&was(name))).then(|| text.to_owned())
     }
 
-    /// A span of time; `None` where nothing was typed.
+    /// Parses a field as a duration. Returns `None` if it is empty.
     pub(super) fn span(&self, name: &str) -> Answer<Option<Span>> {
         let wrong = |error| ApiError::new(ErrorCode::BadRequest, format!("{error}"));
         self.given(name).map(|text| text.parse().map_err(wrong)).transpose()
     }
 
-    /// The page that the form stands on.
+    /// Returns the page that the form was submitted from.
     pub(super) fn place(&self) -> Place {
         Place::read(self.text("from"))
     }
 }
 
-/// The field that tells what stood in another one when the page was made.
+/// Returns the name of the hidden field that holds the original value of the field `name`.
 pub(super) fn was(name: &str) -> String {
     format!("was-{name}")
 }
 
-/// A form that was refused.
+/// A rejected form submission.
 pub(super) struct Refused {
-    /// Which form.
+    /// The name of the form.
     pub(super) what: String,
     pub(super) filled: Filled,
     pub(super) error: ApiError,
-    /// Whether a form of the page has told the reason.
+    /// Whether a form on the page has already rendered the error.
     is_told: AtomicBool,
 }
 
@@ -76,27 +76,27 @@ impl Refused {
         Self { what, filled, error, is_told: AtomicBool::new(false) }
     }
 
-    /// The reason, as a form tells it.
+    /// Renders the error and marks it as shown.
     fn told(&self) -> Markup {
         self.is_told.store(true, Ordering::Relaxed);
         wrong(&self.error)
     }
 }
 
-/// A field for one line of text.
+/// Options of a single-line text input.
 #[derive(Default)]
 pub(super) struct Line<'a> {
-    /// What stands in it at first.
+    /// The initial value.
     pub(super) now: &'a str,
-    /// What could stand in it.
+    /// The placeholder.
     pub(super) example: &'a str,
     pub(super) help: &'a str,
     pub(super) is_required: bool,
-    /// The id of the list to choose from.
+    /// The id of the `datalist` with suggestions.
     pub(super) list: Option<&'a str>,
 }
 
-/// A form as a page shows it: new, or come back.
+/// A form being rendered: either fresh, or refilled from a rejected submission.
 pub(super) struct Draft<'a> {
     what: &'a str,
     place: &'a Place,
@@ -108,17 +108,17 @@ impl<'a> Draft<'a> {
         Self { what, place, refused: refused.filter(|refused| refused.what == what) }
     }
 
-    /// What was typed into a field, or else what stands there at first.
+    /// Returns the submitted value of a field, or `now` if the form is fresh.
     pub(super) fn text(&self, name: &str, now: &'a str) -> &'a str {
         self.refused.map_or(now, |refused| refused.filled.text(name))
     }
 
-    /// Whether one of several things is chosen.
+    /// Returns whether the option `value` was selected, or `now` if the form is fresh.
     pub(super) fn has(&self, name: &str, value: &str, now: bool) -> bool {
         self.refused.map_or(now, |refused| refused.filled.all(name).any(|one| one == value))
     }
 
-    /// The id of a field, for its label.
+    /// Returns the HTML id of a field, for its label.
     pub(super) fn id(&self, name: &str) -> String {
         format!("{}-{name}", self.what)
     }
@@ -135,7 +135,7 @@ impl<'a> Draft<'a> {
         field(&id, label, line.help, &input)
     }
 
-    /// A field for a password, which never comes back. `kind` tells a browser which password is meant.
+    /// Renders a password input, which is never refilled. `kind` is its `autocomplete` attribute.
     pub(super) fn password(&self, name: &str, label: &str, help: &str, kind: &str) -> Markup {
         let (id, is_required) = (self.id(name), self.what == "password");
         let input = html! {
@@ -144,7 +144,8 @@ impl<'a> Draft<'a> {
         field(&id, label, help, &input)
     }
 
-    /// One of several things, each with its value and its name. `none` stands there until one is chosen.
+    /// Renders a drop-down list of (value, label) pairs. `none` is the label shown while nothing is
+    /// selected.
     pub(super) fn select<'b>(
         &self,
         name: &str,
@@ -164,7 +165,8 @@ impl<'a> Draft<'a> {
         field(&id, label, "", &select)
     }
 
-    /// Boxes to tick, each with its value and its name. `is_on` tells which are ticked at first.
+    /// Renders checkboxes for (value, label) pairs. `is_on` selects those that are initially
+    /// checked.
     pub(super) fn boxes<'b>(
         &self,
         name: &str,
@@ -188,7 +190,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// The form, folded until somebody opens it or it comes back.
+    /// Renders the form in a `details` element, collapsed unless it was rejected.
     pub(super) fn folded(&self, summary: &str, fields: &Markup, button: &str) -> Markup {
         html! {
             details open[self.refused.is_some()] data-key=(self.what) {
@@ -198,7 +200,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// The form, with the reason if it was refused.
+    /// Renders the form, with the error if it was rejected.
     pub(super) fn form(&self, fields: &Markup, button: &str) -> Markup {
         html! {
             form.body method="post" action={ "/permissions/" (self.what) } {
@@ -211,8 +213,8 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// Why something was refused, where no form of the page has told it: one with a mere button, or one that the
-/// reader may not use any more. It is asked for when the forms are made.
+/// Renders the error of a rejected submission if no form on the page has shown it: the form was a
+/// bare button, or the user may no longer use it. Call this after rendering the forms.
 pub(super) fn aside(refused: Option<&Refused>) -> Markup {
     let untold = refused.filter(|refused| !refused.is_told.load(Ordering::Relaxed));
     html! { @if let Some(refused) = untold { (wrong(&refused.error)) } }

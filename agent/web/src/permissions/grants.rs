@@ -1,4 +1,4 @@
-//! Grants: the table of them, the form that makes one, and what somebody loses when one ends.
+//! Grants: the table, the form that adds one, and the confirmation for removing one.
 
 use maud::{Markup, html};
 use peerage_api::access::{Grant, ListRoles};
@@ -11,7 +11,8 @@ use super::place::Place;
 use crate::page::{check, field};
 use crate::view::View;
 
-/// The panel of these grants. On the page of a user or a group the form grants to these.
+/// Renders the panel for these grants. On the page of a user or group, the form grants to that user
+/// or group.
 pub(super) async fn panel(
     view: &View,
     place: &Place,
@@ -106,11 +107,11 @@ async fn granting(view: &View, place: &Place, refused: Option<&Refused>) -> Mark
     let until = Line { help: words.until_help, ..Line::default() };
     let fields = html! {
         @match place {
-            // Ids, since the name may change while the page is open.
+            // Use the id: the name may change while the page is open.
             Place::User(_) | Place::Group(_) => { input type="hidden" name="to" value=(place.word()); }
             _ => (draft.line("to", words.to, &Line { is_required: true, ..whom })),
         }
-        // Who may grant on some paths only sees no list of roles, and types the name.
+        // A user who may only grant on some paths cannot list roles and types the name instead.
         @if roles.is_empty() {
             (draft.line("role", words.role, &Line { example: "Auditor", is_required: true, ..Line::default() }))
         } @else { (field(&draft.id("role"), words.role, "", &role)) }
@@ -124,7 +125,7 @@ async fn granting(view: &View, place: &Place, refused: Option<&Refused>) -> Mark
     draft.folded(words.grant, &fields, words.grant_it)
 }
 
-/// What it means to end a grant: who loses which role where.
+/// Builds the confirmation for removing a grant: who loses which role on which path.
 pub(super) fn ending(view: &View, grant: &Grant) -> Doubt {
     let words = &view.words().permissions;
     let (kind, name) = grant.to.split_once(':').unwrap_or(("", &grant.to));
@@ -157,7 +158,7 @@ pub(super) fn ending(view: &View, grant: &Grant) -> Doubt {
         p.soft { (if grant.forbid { words.grants_hold } else { words.others_hold }) }
     };
     let (title, button) = (words.end_title.to_owned(), words.end_grant.to_owned());
-    // What holds by default ends for good.
+    // Removing a default grant cannot be done as a trial.
     let trial = (!grant.id.starts_with("default:")).then_some(words.end_trial);
     Doubt { title, means, button, trial }
 }

@@ -1,4 +1,4 @@
-//! Groups: the table of them, and the page of one with all who are in it.
+//! Groups: the table, and the page of one group with its members.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -13,12 +13,13 @@ use super::{choices, grants};
 use crate::page::answering;
 use crate::view::View;
 
-/// Whether the reader may change groups: who is in them decides what is granted everywhere.
+/// Returns whether the user may change groups. This needs the privilege on `/`, because group
+/// membership affects grants on every path.
 fn may_modify(view: &View) -> bool {
     view.why_not(Verb::modify(Area::Access).on(Resource::Root)).is_none()
 }
 
-/// The panel of all groups.
+/// Renders the panel that lists all groups.
 pub(super) fn panel(view: &View, groups: &[Group], refused: Option<&Refused>) -> Markup {
     let (words, draft) = (&view.words().permissions, Draft::new("group", &Place::All, refused));
     let name = Line { example: "operators", is_required: true, ..Line::default() };
@@ -51,7 +52,7 @@ pub(super) fn panel(view: &View, groups: &[Group], refused: Option<&Refused>) ->
     }
 }
 
-/// The page of the group with this id, or this name.
+/// Renders the page of the group with this id or name.
 pub(super) async fn page(view: &View, id: &str, refused: Option<&Refused>) -> Response {
     let groups = view.listed(ListGroups {}).await;
     let Some(group) = groups.iter().find(|group| group.id == id || group.name == id) else {
@@ -135,7 +136,7 @@ fn members(
     }
 }
 
-/// The groups whose users are in this one, too.
+/// Renders the nested groups, whose users also belong to this group.
 fn nested(
     view: &View,
     place: &Place,
@@ -175,7 +176,7 @@ fn nested(
     }
 }
 
-/// What it means to remove a group.
+/// Builds the confirmation for removing a group.
 pub(super) fn removing(view: &View, group: &Group) -> Doubt {
     let words = &view.words().permissions;
     let title = (words.remove_title)(&group.name);

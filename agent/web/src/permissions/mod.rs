@@ -1,8 +1,8 @@
-//! The pages of who may do what: all grants, users, groups, roles and tokens on one, and a page for each
-//! user, group and role.
+//! The Permissions pages: an overview of all grants, users, groups, roles and tokens, and one page
+//! per user, group and role.
 //!
-//! Forms are sent to `/permissions/WHAT`, and lead back to the page on which they stand. What ends for good
-//! is asked for first, on a page at the same path with the id behind it.
+//! Forms post to `/permissions/WHAT` and redirect back to their page. Irreversible actions are
+//! confirmed first, at the same path with the ID appended.
 
 mod asking;
 mod choices;
@@ -56,7 +56,7 @@ async fn show_one(view: &View, place: &Place) -> Response {
     page_at(view, place, None).await
 }
 
-/// Takes a form: `what` says which.
+/// Handles the form named by `what`.
 pub(super) async fn change(
     view: View,
     Path(what): Path<String>,
@@ -71,7 +71,7 @@ pub(super) async fn change(
         what => deeds::carry_out(&view, what, &place, &filled).await,
     };
     match done {
-        // The page of what was removed is gone.
+        // The removed item's page no longer exists.
         Ok(()) if what.starts_with("remove-") => {
             Redirect::to(Tab::Permissions.path()).into_response()
         }
@@ -83,14 +83,14 @@ pub(super) async fn change(
     }
 }
 
-/// Where the page is to which one comes back.
+/// The query parameter that names the page to return to.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Back {
     from: String,
 }
 
-/// Asks before something ends for good.
+/// Shows the confirmation page for an irreversible action.
 pub(super) async fn ask(
     view: View,
     Path((what, id)): Path<(String, String)>,
@@ -108,7 +108,7 @@ async fn asked(
 ) -> Response {
     match doubt(view, what, id).await {
         Some(doubt) => asking::page(view, (what, id), place, &doubt, error),
-        // It is gone: somebody else was faster.
+        // Another user has already removed it.
         None => {
             let gone = ApiError::new(ErrorCode::NotFound, "there is no such thing any more");
             view.failed(error.unwrap_or(&gone))
@@ -116,7 +116,8 @@ async fn asked(
     }
 }
 
-/// What is to be thought over before something ends; `None` where the reader sees no such thing.
+/// Builds the confirmation for an action. Returns `None` if the item does not exist or the user may
+/// not see it.
 async fn doubt(view: &View, what: &str, id: &str) -> Option<Doubt> {
     Some(match what {
         "end" => {
@@ -143,14 +144,14 @@ async fn doubt(view: &View, what: &str, id: &str) -> Option<Doubt> {
     })
 }
 
-/// Whom to see the pages as.
+/// The form that selects the user to impersonate.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Eyes {
     user: String,
 }
 
-/// Shows the pages as another user sees them, or as oneself again.
+/// Starts or ends impersonating another user.
 pub(super) async fn see_as(view: View, Form(eyes): Form<Eyes>) -> Response {
     let policy = view.agent.sign_in().rights().policy();
     let caller = view.really.as_ref().or(view.asking.who.as_ref().ok());
@@ -162,7 +163,7 @@ pub(super) async fn see_as(view: View, Form(eyes): Form<Eyes>) -> Response {
     response
 }
 
-/// The page on which a form stands, with the form if it was refused.
+/// Renders the page that contains a form, with the submitted values if the form was rejected.
 async fn page_at(view: &View, place: &Place, refused: Option<&Refused>) -> Response {
     match (place, refused) {
         (Place::User(id), _) => user::page(view, id, refused).await,

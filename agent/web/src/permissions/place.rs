@@ -1,17 +1,18 @@
-//! The pages on which forms about rights stand. A form names its page, and one comes back there.
+//! The return URL of a permission form: each form names its page, and the browser is sent back
+//! there.
 
 use maud::{Markup, html};
 use peerage_api::text::url_encoded;
 
 use crate::datacenter::Tab;
 
-/// A page with forms about rights. Users, groups and roles are named by their ids, so that a form that was
-/// open for a while means the same.
+/// A page with permission forms. Users, groups and roles are identified by id, so that a rename
+/// does not affect a form that is already open.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Place {
-    /// The page of all that was granted.
+    /// The permissions overview.
     All,
-    /// The page of whoever is signed in.
+    /// The account page of the signed-in user.
     Own,
     /// The page of a user.
     User(String),
@@ -22,7 +23,7 @@ pub(super) enum Place {
 }
 
 impl Place {
-    /// The place that [`word`](Self::word) told.
+    /// Parses the output of [`word`](Self::word).
     pub(super) fn read(word: &str) -> Self {
         match word.split_once(':') {
             Some(("user", id)) => Self::User(id.to_owned()),
@@ -33,7 +34,8 @@ impl Place {
         }
     }
 
-    /// The place as a form tells it. Of a user and a group that is also how a grant names them.
+    /// Returns the form value for this page. For a user or group, this is also the subject syntax
+    /// of a grant.
     pub(super) fn word(&self) -> String {
         match self {
             Self::All => "all".to_owned(),
@@ -44,7 +46,7 @@ impl Place {
         }
     }
 
-    /// Where the page is.
+    /// Returns the URL path of the page.
     pub(super) fn path(&self) -> String {
         match self {
             Self::All => Tab::Permissions.path().to_owned(),
@@ -55,12 +57,12 @@ impl Place {
         }
     }
 
-    /// The field by which a form tells its place.
+    /// Renders the hidden field that names this page.
     pub(super) fn field(&self) -> Markup {
         html! { input type="hidden" name="from" value=(self.word()); }
     }
 
-    /// A button that does one thing with what has this id.
+    /// Renders a button that applies the action `what` to the object `id`.
     pub(super) fn act(&self, what: &str, id: &str, name: &str) -> Markup {
         html! {
             form method="post" action={ "/permissions/" (what) } {
@@ -71,7 +73,7 @@ impl Place {
         }
     }
 
-    /// The way to the page that asks before it does something for good.
+    /// Renders a link to the confirmation page of an irreversible action.
     pub(super) fn ask(&self, what: &str, id: &str, name: &str) -> Markup {
         let way = format!("/permissions/{what}/{}", url_encoded(id, false));
         html! { a.btn.quiet.s-btn href={ (way) "?from=" (url_encoded(&self.word(), false)) } { (name) } }

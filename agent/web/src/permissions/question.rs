@@ -1,4 +1,4 @@
-//! The question whether a user may do something.
+//! The Effective Permissions panel: checks whether a user has a privilege on a path.
 
 use maud::{Markup, html};
 use peerage_api::access::{CanUser, Verdict};
@@ -10,7 +10,7 @@ use crate::other_eyes::whose;
 use crate::page::{coded, wrong};
 use crate::view::View;
 
-/// What one may ask for.
+/// The query parameters of the check.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Question {
@@ -19,7 +19,7 @@ pub(crate) struct Question {
     path: String,
 }
 
-/// A path as it was meant: it begins with a slash. Where nothing was typed, nothing is meant.
+/// Normalizes a path so that it starts with a slash. Empty input stays empty.
 pub(super) fn path(typed: &str) -> String {
     match typed.trim() {
         "" => String::new(),
@@ -27,7 +27,7 @@ pub(super) fn path(typed: &str) -> String {
     }
 }
 
-/// The panel with the question, and with the answer where it was asked.
+/// Renders the form, and the result if a check was requested.
 pub(super) async fn panel(view: &View, question: &Question) -> Markup {
     let words = &view.words().permissions;
     let typed = question.user.trim();

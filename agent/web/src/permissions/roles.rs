@@ -1,4 +1,4 @@
-//! Roles, which are sets of rights: the table of them, and the page of one.
+//! Roles (sets of privileges): the table, and the page of one role.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -16,7 +16,7 @@ fn may_modify(view: &View) -> bool {
     view.why_not(Verb::modify(Area::Access).on(Resource::Root)).is_none()
 }
 
-/// What a role is for. The built-in ones say it in English.
+/// Renders the description of a role. Those of built-in roles are in English.
 fn comment(role: &Role) -> Markup {
     html! {
         @if let Some(comment) = &role.comment {
@@ -25,7 +25,7 @@ fn comment(role: &Role) -> Markup {
     }
 }
 
-/// The panel of all roles.
+/// Renders the panel that lists all roles.
 pub(super) fn panel(view: &View, roles: &[Role], refused: Option<&Refused>) -> Markup {
     let (words, draft) = (&view.words().permissions, Draft::new("role", &Place::All, refused));
     html! {
@@ -71,7 +71,7 @@ fn fields<'a>(view: &View, draft: &Draft<'a>, role: Option<&'a Role>) -> Markup 
     }
 }
 
-/// The page of the role with this id, or this name.
+/// Renders the page of the role with this id or name.
 pub(super) async fn page(view: &View, id: &str, refused: Option<&Refused>) -> Response {
     let roles = view.listed(ListRoles {}).await;
     let Some(role) = roles.iter().find(|role| role.id == id || role.name == id) else {
@@ -107,7 +107,7 @@ pub(super) async fn page(view: &View, id: &str, refused: Option<&Refused>) -> Re
     answering(error, view.framed(&role.name, "rights", None, &content))
 }
 
-/// What it means to remove a role.
+/// Builds the confirmation for removing a role.
 pub(super) fn removing(view: &View, role: &Role) -> Doubt {
     let words = &view.words().permissions;
     let title = (words.remove_title)(&role.name);

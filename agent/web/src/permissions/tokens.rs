@@ -1,5 +1,5 @@
-//! Tokens, by which programs ask in the name of a user: the table of them, the form that makes one, and the
-//! page that shows the new one this once.
+//! API tokens, which let programs act on behalf of a user: the table, the form that creates one,
+//! and the page that shows a new token once.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -14,7 +14,7 @@ use super::place::Place;
 use crate::page::{answering, check, panel as panel_of};
 use crate::view::View;
 
-/// The panel of the tokens of whoever is signed in, for the page of that user.
+/// Renders the signed-in user's tokens for the account page.
 pub(crate) fn own(view: &View, tokens: &[Token], user: &str) -> Markup {
     panel(view, &Place::Own, tokens, Some(user), None)
 }
@@ -27,7 +27,8 @@ pub(crate) fn revoke_checkbox(view: &View, tokens: &[Token], is_on: bool) -> Mar
     html! { @if !tokens.is_empty() { (check("revoke_tokens", words.revoke_tokens, &help, is_on)) } }
 }
 
-/// The panel of these tokens. The form makes one for `user`, given by id, or for whom one types.
+/// Renders the panel for these tokens. The form creates a token for the user id `user`, or asks for
+/// the user if that is `None`.
 pub(super) fn panel(
     view: &View,
     place: &Place,
@@ -107,14 +108,14 @@ fn fields(view: &View, place: &Place, user: Option<&str>, refused: Option<&Refus
     }
 }
 
-/// Whether somebody makes a token of the own with this form, or could: that takes the own password, unless
-/// it is a user of the host that asks, who has none here.
+/// Returns whether the form must ask for the caller's password, because it may create a token for
+/// the caller. Local Unix users have no password here and are not asked.
 fn confirms(view: &View, user: Option<&str>) -> bool {
     let own = view.asking.who.as_ref().ok().and_then(|caller| caller.user());
     own.is_some_and(|own| user.is_none_or(|user| user == own.id.to_string()))
 }
 
-/// Makes a token, and returns its text.
+/// Creates a token and returns its secret.
 pub(super) async fn make(view: &View, filled: &Filled) -> Answer<String> {
     let user = filled.given("user").unwrap_or_default();
     let request = CreateToken {
@@ -127,7 +128,7 @@ pub(super) async fn make(view: &View, filled: &Filled) -> Answer<String> {
     Ok(view.ask(request).await?.token)
 }
 
-/// The page that shows a token, which nobody can see again.
+/// Renders the page that shows a new token. It cannot be displayed again.
 pub(super) fn made(view: &View, place: &Place, token: &str) -> Response {
     let words = &view.words().permissions;
     let content = html! {
@@ -142,7 +143,7 @@ pub(super) fn made(view: &View, place: &Place, token: &str) -> Response {
     view.framed(words.made_token, "rights", None, &content)
 }
 
-/// The page with the form alone, as it comes back to whoever makes a token of the own.
+/// Renders a page with only the form, after a user's request for their own token was rejected.
 pub(super) fn again(view: &View, refused: &Refused) -> Response {
     let (words, user) = (&view.words().permissions, refused.filled.text("user"));
     let fields = fields(view, &Place::Own, Some(user), Some(refused));
@@ -154,7 +155,7 @@ pub(super) fn again(view: &View, refused: &Refused) -> Response {
     answering(Some(&refused.error), view.framed(words.make_token, "rights", None, &content))
 }
 
-/// What it means to revoke a token.
+/// Builds the confirmation for revoking a token.
 pub(super) fn revoking(view: &View, token: &Token) -> Doubt {
     let words = &view.words().permissions;
     let title = (words.revoke_title)(&token.name);

@@ -1,4 +1,4 @@
-//! The page of one user: its groups, grants, tokens and sessions, and all that can be changed of it.
+//! The page of one user: groups, grants, tokens, sessions and the forms that edit the account.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -17,7 +17,7 @@ use crate::page::answering;
 use crate::sessions;
 use crate::view::View;
 
-/// The page of the user with this id, or this name.
+/// Renders the page of the user with this id or name.
 pub(super) async fn page(view: &View, id: &str, refused: Option<&Refused>) -> Response {
     let users = view.listed(ListUsers {}).await;
     let Some(user) = users.iter().find(|user| user.id == id || user.name == id) else {
@@ -25,7 +25,7 @@ pub(super) async fn page(view: &View, id: &str, refused: Option<&Refused>) -> Re
     };
     let (words, place) = (&view.words().permissions, Place::User(user.id.clone()));
     let groups = view.listed(ListGroups {}).await;
-    // What is granted to its groups, and to the groups that these are in, is granted to the user.
+    // Include the grants of the user's groups, direct and nested.
     let of_groups = groups.iter().filter(|group| group.users.contains(&user.name));
     let mut whom: Vec<String> = of_groups.map(|group| format!("group:{}", group.name)).collect();
     whom.push(format!("user:{}", user.name));
@@ -96,7 +96,8 @@ fn memberships(
                 table.cards {
                     tbody {
                         @for name in &user.groups {
-                            // A group that was removed elsewhere may still count, and has no page.
+                            // A group that was removed on another node may still be in effect, but
+                            // has no page.
                             @let group = groups.iter().find(|group| group.name == *name);
                             @let id = group.map_or(name, |group| &group.id);
                             tr data-key=(id) {

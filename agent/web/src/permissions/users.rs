@@ -1,4 +1,4 @@
-//! The users: the table of them, and the form that adds one.
+//! Users: the table, and the form that adds one.
 
 use maud::{Markup, html};
 use peerage_api::access::{Group, User};
@@ -9,7 +9,7 @@ use super::draft::{Draft, Line, Refused};
 use super::place::Place;
 use crate::view::View;
 
-/// The panel of all users that the reader may see.
+/// Renders the panel of all users that the caller may see.
 pub(super) fn panel(
     view: &View,
     users: &[User],
@@ -43,7 +43,7 @@ pub(super) fn panel(
     }
 }
 
-/// Whether a user can sign in.
+/// Renders whether a user can sign in.
 pub(super) fn standing(view: &View, user: &User) -> Markup {
     let words = &view.words().permissions;
     html! {
@@ -65,7 +65,7 @@ fn adding(view: &View, groups: &[Group], refused: Option<&Refused>) -> Markup {
     draft.folded(words.add_user, &fields, words.add_it)
 }
 
-/// What it means to remove a user.
+/// Builds the confirmation for removing a user.
 pub(super) fn removing(view: &View, user: &User) -> Doubt {
     let words = &view.words().permissions;
     let title = (words.remove_title)(&user.name);

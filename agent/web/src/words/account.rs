@@ -1,7 +1,7 @@
-//! The page about whoever is signed in.
+//! Messages for the account page of the signed-in user.
 
 texts! {
-    /// The page about whoever is signed in.
+    /// Messages for the account page.
     Account {
         you_are(&str): |name| format!("You are {name}"), |name| format!("您是 {name}");
         may: "What you may do", "您的權限";

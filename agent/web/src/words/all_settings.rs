@@ -1,7 +1,7 @@
-//! The pages on all settings at once.
+//! Messages for actions on all settings: import, export, rollback and verification.
 
 texts! {
-    /// The pages on all settings at once.
+    /// Messages for import, export, rollback and verification.
     AllSettings {
         title: "All settings at once", "整體設定";
         import: "Import", "匯入";

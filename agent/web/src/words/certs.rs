@@ -1,7 +1,7 @@
-//! Certificates, ACME accounts and plugins, and the Data Center's CA.
+//! Messages for certificates, ACME accounts and plugins, and the internal CA.
 
 texts! {
-    /// Certificates, ACME accounts and plugins, and the Data Center's CA.
+    /// Messages for certificates, ACME accounts and plugins, and the internal CA.
     Certs {
         count(usize):
             |count| if count == 1 { "1 certificate".to_owned() } else { format!("{count} certificates") },

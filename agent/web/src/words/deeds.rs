@@ -1,7 +1,7 @@
-//! The page of what one node did.
+//! Messages for the audit log of one node.
 
 texts! {
-    /// The page of what one node did.
+    /// Messages for the audit log of one node.
     Deeds {
         link: "What it did", "它做過的事";
         title(&str): |node| format!("What {node} did"), |node| format!("{node} 做過的事");

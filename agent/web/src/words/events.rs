@@ -1,7 +1,7 @@
-//! The page of events, and what Find has found.
+//! Messages for the event log and the search results.
 
 texts! {
-    /// The page of events, and what Find has found.
+    /// Messages for the event log and the search results.
     Events {
         fact(&str): |node| format!("events as {node} noticed them"), |node| format!("{node} 觀察到的事件");
         filter: "kind:down node:pve-7 words", "kind:down node:pve-7 文字";

@@ -1,7 +1,7 @@
-//! Guests, their power, tags, and the maintenance of nodes.
+//! Messages for guests, power actions, tags and node maintenance.
 
 texts! {
-    /// Guests, their power, tags, and the maintenance of nodes.
+    /// Messages for guests, power actions, tags and node maintenance.
     Guests {
         guests: "Guests", "客體";
         guest: "Guest", "客體";

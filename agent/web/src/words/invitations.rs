@@ -1,7 +1,7 @@
-//! The page of Join Information.
+//! Messages for the Join Information page.
 
 texts! {
-    /// The page of Join Information.
+    /// Messages for the Join Information page.
     Invitations {
         title: "Join Information", "加入資訊";
         lead:

@@ -1,7 +1,7 @@
-//! The page that shows what Join Information says, and joins with it.
+//! Messages for the Join Cluster page, which shows the Join Information and joins with it.
 
 texts! {
-    /// The page that shows what Join Information says, and joins with it.
+    /// Messages for the Join Cluster page.
     Join {
         title(&str): |datacenter| format!("Join {datacenter}"), |datacenter| format!("加入 {datacenter}");
         says: "What the Join Information says", "加入資訊的內容";

@@ -1,8 +1,9 @@
-//! The texts of the pages. Each language has the same table, so that a text which is missing in one does
-//! not compile. What the api says (messages, hints, reasons) and the page for programs are in English.
+//! The message catalogs of the web UI. All languages share the same tables, so a missing
+//! translation is a compile error. API output (messages, hints, reasons) and the API page are in
+//! English only.
 
-/// A table of texts: each has its name, the text in English, and the text in Traditional Chinese. A text
-/// with parameters is a function of them.
+/// Declares a message table. Each entry has a key, the English text and the Traditional Chinese
+/// text. An entry with parameters is a function.
 macro_rules! texts {
     ($(#[$doc:meta])* $table:ident {
         $($(#[$note:meta])* $name:ident $(($($parameter:ty),*))?: $english:expr, $chinese:expr;)*
@@ -40,7 +41,7 @@ mod start;
 mod state;
 mod summary;
 
-/// A language of the pages.
+/// A language of the web UI.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Language {
     /// English.
@@ -53,7 +54,7 @@ pub(super) enum Language {
 impl Language {
     pub(super) const ALL: [Self; 2] = [Self::English, Self::Chinese];
 
-    /// Its tag (RFC 5646).
+    /// Returns the language tag (RFC 5646).
     pub(super) fn tag(self) -> &'static str {
         match self {
             Self::English => "en",
@@ -61,7 +62,7 @@ impl Language {
         }
     }
 
-    /// Its name for those who read it.
+    /// Returns the language's name in that language.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::English => "English",
@@ -69,7 +70,7 @@ impl Language {
         }
     }
 
-    /// Its texts.
+    /// Returns the message catalog.
     pub(super) fn words(self) -> &'static Words {
         match self {
             Self::English => &ENGLISH,
@@ -77,12 +78,13 @@ impl Language {
         }
     }
 
-    /// The language with this tag.
+    /// Returns the language with this tag.
     pub(super) fn of_tag(tag: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|language| language.tag().eq_ignore_ascii_case(tag))
     }
 
-    /// The one that a browser would rather have, by its `Accept-Language` (RFC 9110, section 12.5.4).
+    /// Returns the browser's preferred language according to `Accept-Language` (RFC 9110, section
+    /// 12.5.4).
     pub(super) fn accepted(header: &str) -> Self {
         let wanted = header.split(',').filter_map(|part| {
             let (tag, weight) = part.split_once(';').unwrap_or((part, "q=1"));
@@ -91,13 +93,13 @@ impl Language {
                 Self::ALL.into_iter().find(|l| l.tag().split('-').next() == Some(&main))?;
             Some((weight.trim().strip_prefix("q=")?.parse::<f32>().ok()?, language))
         });
-        // Of those that are wanted as much, the first counts.
+        // On equal weights, the first one wins.
         let best = wanted.reduce(|best, next| if next.0 > best.0 { next } else { best });
         best.map(|(_, language)| language).unwrap_or_default()
     }
 }
 
-/// The texts of one language.
+/// The message catalog of one language.
 pub(super) struct Words {
     pub(super) account: account::Account,
     pub(super) all_settings: all_settings::AllSettings,

@@ -1,7 +1,7 @@
-//! The pages of the members: all of them, one of them, and what can be done with them.
+//! Messages for the node list, the page of one node and the node actions.
 
 texts! {
-    /// The pages of the members: all of them, one of them, and what can be done with them.
+    /// Messages for the node list, the page of one node and the node actions.
     Nodes {
         states(&str, usize):
             |state, count| format!("{count} {state}"),

@@ -1,7 +1,7 @@
-//! The pages of users, groups, roles, grants and tokens.
+//! Messages for users, groups, roles, permissions and API tokens.
 
 texts! {
-    /// The pages of users, groups, roles, grants and tokens.
+    /// Messages for users, groups, roles, permissions and API tokens.
     Permissions {
         users(usize):
             |count| if count == 1 { "1 user".to_owned() } else { format!("{count} users") },

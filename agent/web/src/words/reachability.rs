@@ -1,7 +1,7 @@
-//! The page that tells who reaches whom.
+//! Messages for the reachability page.
 
 texts! {
-    /// The page that tells who reaches whom.
+    /// Messages for the reachability page.
     Reachability {
         fact: "who reaches whom, each row as that node says it", "節點互連情況，每列由該節點回報";
         found: "Findings", "檢查結果";

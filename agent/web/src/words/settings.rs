@@ -1,7 +1,7 @@
-//! The pages of the settings: documents, their history, and conflicts.
+//! Messages for the settings pages: documents, history and conflicts.
 
 texts! {
-    /// The pages of the settings: documents, their history, and conflicts.
+    /// Messages for the settings pages: documents, history and conflicts.
     Settings {
         documents(usize):
             |count| if count == 1 { "1 document".to_owned() } else { format!("{count} documents") },
@@ -36,7 +36,7 @@ texts! {
         too_large: "This document is too large for a form. Programs and the command change it.", "此文件太大，無法以表單編輯，請改用程式或命令變更。";
         another: "Another field", "新增欄位";
         default(&str): |value| format!("Default: {value}."), |value| format!("預設值：{value}。");
-        /// What ends a sentence.
+        /// The punctuation that ends a sentence.
         stop: ".", "。";
         fixed: "It cannot be changed later.", "建立後無法變更。";
         required: "required", "必填";

@@ -1,7 +1,7 @@
-//! What all pages have in common.
+//! Messages for the layout that all pages share.
 
 texts! {
-    /// What all pages have in common.
+    /// Messages for the layout that all pages share.
     Shell {
         skip: "Skip to the content", "跳到內容";
         this_is: "this is", "本機";
@@ -28,7 +28,7 @@ texts! {
         live: "live", "即時";
         old: " old", "前";
         reload: "Reload", "重新載入";
-        /// What follows is how long ago that was, and then `lost_rest`.
+        /// Followed by the age of the page, then `lost_rest`.
         lost(&str):
             |node| format!("{node} does not answer. What you see is from "),
             |node| format!("{node} 沒有回應。您看到的是 ");

@@ -1,7 +1,7 @@
-//! The page on which people sign in.
+//! Messages for the sign-in page.
 
 texts! {
-    /// The page on which people sign in.
+    /// Messages for the sign-in page.
     SignIn {
         title: "Sign in", "登入";
         on(&str): |node| format!("on {node}"), |node| format!("於 {node}");

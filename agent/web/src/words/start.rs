@@ -1,7 +1,7 @@
-//! The first page of a node that stands alone.
+//! Messages for the start page of a standalone node.
 
 texts! {
-    /// The first page of a node that stands alone.
+    /// Messages for the start page of a standalone node.
     Start {
         title: "Start", "開始";
         alone(&str): |node| format!("{node} stands alone"), |node| format!("{node} 尚未加入");

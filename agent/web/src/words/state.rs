@@ -1,7 +1,7 @@
-//! The states of members.
+//! Messages for member states and replication status.
 
 texts! {
-    /// The states of members.
+    /// Messages for member states and replication status.
     State {
         alive: "alive", "線上";
         suspect: "suspect", "待確認";

@@ -1,7 +1,7 @@
-//! The first page of a member.
+//! Messages for the Summary page.
 
 texts! {
-    /// The first page of a member.
+    /// Messages for the Summary page.
     Summary {
         nodes(usize):
             |count| if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") },

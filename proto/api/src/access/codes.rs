@@ -1,4 +1,4 @@
-//! The one-time codes that users show beside their passwords.
+//! TOTP two-factor authentication.
 
 use peerage_model::access::{Resource, Verb};
 use schemars::JsonSchema;
@@ -6,26 +6,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Method, Operation, Whole};
 
-/// Has a user show a one-time code beside its password, from an app. Without `key` it answers with a new
-/// key for the app, and changes nothing. With that key and a code that the app shows, the codes are in
-/// force.
+/// Enables or disables TOTP for a user. Without `key`, returns a new key for the authenticator app
+/// and changes nothing. With that key and a current code from the app, enables TOTP.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct SetCodes {
-    /// Which user.
+    /// The user's name or id.
     pub user: String,
-    /// The key that the app has.
+    /// The key stored in the authenticator app.
     pub key: Option<String>,
-    /// What the app shows now. Users who end their own codes show one, too, or a recovery code.
+    /// The current TOTP code. Users who disable their own TOTP must also give one, or a recovery
+    /// code.
     pub code: Option<String>,
-    /// The password of the user: needed of users who change their own codes.
+    /// The user's password. Required when users change their own TOTP settings.
     pub current: Option<String>,
-    /// Whether the password is to be enough from now on.
+    /// Whether to disable TOTP, so that the password alone is enough.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub off: bool,
 }
 
-/// Without the secrets.
+/// Omits the secrets.
 impl std::fmt::Debug for SetCodes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "SetCodes({:?}, off: {}, ..)", self.user, self.off)
@@ -43,22 +43,22 @@ impl Operation for SetCodes {
     }
 }
 
-/// What a user needs for its codes.
+/// A user's TOTP status and enrollment data.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CodesOfUser {
-    /// Its name.
+    /// The user's name.
     pub name: String,
-    /// Whether it has to show a code.
+    /// Whether TOTP is enabled.
     pub in_force: bool,
-    /// A new key for its app, which is not in force yet.
+    /// A new key for the authenticator app, not yet active.
     pub key: Option<String>,
-    /// The same for a QR code, as `otpauth://...`.
+    /// The same key as an `otpauth://...` URL, for a QR code.
     pub url: Option<String>,
-    /// The recovery codes, each good once in place of a code. They are told this one time.
+    /// Single-use recovery codes that replace a TOTP code. They are returned only once.
     pub recovery: Vec<String>,
 }
 
-/// Without the secrets.
+/// Omits the secrets.
 impl std::fmt::Debug for CodesOfUser {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "CodesOfUser({:?}, in force: {}, ..)", self.name, self.in_force)

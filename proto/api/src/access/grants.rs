@@ -1,4 +1,4 @@
-//! Grants: who has which role, and where.
+//! Grants (permissions): which principal has which role on which path.
 
 use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Item, Listed, Method, Operation, Span, Whole};
 
-/// Lists the grants that the caller may see: first what holds by default, then the others.
+/// Lists the grants visible to the caller, default grants first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListGrants {}
@@ -22,32 +22,32 @@ impl Operation for ListGrants {
     }
 }
 
-/// A role, granted to somebody on a path; or forbidden.
+/// A role granted or denied to a principal on a path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Grant {
-    /// Its id, in full; `default:RANK` of what holds by default.
+    /// The full id; `default:RANK` for a default grant.
     pub id: String,
     /// `user:NAME`, `group:NAME`, `token:NAME`, `local:RANK` or `local:RANK@NODE`.
     pub to: String,
     /// The name of the role.
     pub role: String,
-    /// The path, with names.
+    /// The path, with names instead of ids.
     pub path: String,
-    /// Whether it also holds below the path.
+    /// Whether the grant also applies below the path.
     pub propagate: bool,
-    /// Whether it takes the role's rights away, whoever grants them.
+    /// Whether the grant denies the role's privileges, overriding all other grants.
     pub forbid: bool,
-    /// When it ends by itself, as RFC 3339.
+    /// When the grant expires, as RFC 3339.
     pub until: Option<String>,
-    /// Whether it has ended by itself.
+    /// Whether the grant has expired.
     #[serde(default)]
     pub expired: bool,
-    /// Until when it counts for nothing, as RFC 3339, while somebody tries how it is without it.
+    /// Until when the grant is suspended by a trial removal, as RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rests_until: Option<String>,
-    /// Why it was made.
+    /// The reason for the grant.
     pub reason: Option<String>,
-    /// Who made it.
+    /// Who created the grant.
     pub by: Option<String>,
 }
 
@@ -57,27 +57,27 @@ impl Item for Grant {
     }
 }
 
-/// Grants a role, or forbids it. It takes the right `access.modify` on the path.
+/// Grants or denies a role. Requires the privilege `access.modify` on the path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AddGrant {
-    /// To whom: `user:NAME`, `group:NAME`, `token:NAME`, or `local:root|group|others` with an
+    /// The principal: `user:NAME`, `group:NAME`, `token:NAME`, or `local:root|group|others` with an
     /// optional `@NODE`.
     pub to: String,
     /// The role.
     pub role: String,
     /// The path, such as `/` or `/settings/storage`.
     pub path: String,
-    /// Whether it also holds below the path.
+    /// Whether the grant also applies below the path.
     #[serde(default = "yes")]
     pub propagate: bool,
-    /// After how long it ends by itself; `None` for never.
+    /// Time until the grant expires; `None` for never.
     #[serde(default)]
     pub until: Option<Span>,
-    /// Why it is made.
+    /// The reason for the grant.
     #[serde(default)]
     pub reason: Option<String>,
-    /// Whether to take the role's rights away, whoever grants them.
+    /// Whether to deny the role's privileges, overriding all other grants.
     #[serde(default)]
     pub forbid: bool,
 }
@@ -97,15 +97,14 @@ impl Operation for AddGrant {
     }
 }
 
-/// Ends a grant, for good or for a trial.
+/// Removes a grant, permanently or for a trial period.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveGrant {
-    /// Its id, or the first eight digits of it; `default:others` and the like for the grants that hold
-    /// from the beginning.
+    /// The grant's id or its first eight digits; `default:others` and the like for default grants.
     pub id: String,
-    /// For how long it counts for nothing, a day at most; then it holds again by itself. `None` ends it for
-    /// good.
+    /// How long to suspend the grant, at most one day; it is then restored automatically. `None`
+    /// removes it permanently.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub try_for: Option<Span>,
 }

@@ -1,4 +1,4 @@
-//! Groups of users, and roles, which are sets of rights.
+//! User groups, and roles, which are sets of privileges.
 
 use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Gone;
 use crate::{Item, Listed, Method, Operation, Whole};
 
-/// Lists the groups, by name.
+/// Lists the groups, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListGroups {}
@@ -26,15 +26,15 @@ impl Operation for ListGroups {
 /// A group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Group {
-    /// Its name; with a suffix where two groups were given the same name.
+    /// The group's name, with a suffix if two groups have the same name.
     pub name: String,
-    /// Its id, in full.
+    /// The full id.
     pub id: String,
-    /// What an administrator noted.
+    /// An administrator's comment.
     pub comment: Option<String>,
-    /// The groups that it is in.
+    /// The groups that this group belongs to.
     pub groups: Vec<String>,
-    /// The users in it, also through other groups.
+    /// The users in the group, including those in nested groups.
     pub users: Vec<String>,
 }
 
@@ -48,12 +48,12 @@ impl Item for Group {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct AddGroup {
-    /// Its name.
+    /// The group's name.
     #[schemars(example = &"operators")]
     pub name: String,
-    /// What to note.
+    /// An optional comment.
     pub comment: Option<String>,
-    /// The groups to put it into.
+    /// The parent groups to add it to.
     pub groups: Vec<String>,
 }
 
@@ -68,19 +68,19 @@ impl Operation for AddGroup {
     }
 }
 
-/// Changes a group. What is not given stays as it is.
+/// Updates a group. Omitted fields are unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct SetGroup {
-    /// Which group.
+    /// The group's name or id.
     pub group: String,
-    /// Its new name.
+    /// The new name.
     pub name: Option<String>,
-    /// What to note; an empty text takes the note away.
+    /// The new comment; an empty string removes it.
     pub comment: Option<String>,
-    /// The groups to put it into.
+    /// The parent groups to add it to.
     pub join: Vec<String>,
-    /// The groups to take it out of.
+    /// The parent groups to remove it from.
     pub quit: Vec<String>,
 }
 
@@ -95,11 +95,11 @@ impl Operation for SetGroup {
     }
 }
 
-/// Removes a group for good, with the grants to it. Its users stay.
+/// Permanently removes a group and its grants. Its users are kept.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveGroup {
-    /// Which group.
+    /// The group's name or id.
     pub group: String,
 }
 
@@ -133,15 +133,15 @@ impl Operation for ListRoles {
 /// A role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Role {
-    /// Its name.
+    /// The role's name.
     pub name: String,
-    /// Its id, in full; of a built-in role its name.
+    /// The full id; for a built-in role, its name.
     pub id: String,
-    /// Whether every Data Center has it. It cannot be changed then.
+    /// Whether the role is built in. Built-in roles cannot be changed.
     pub built_in: bool,
-    /// What it is for.
+    /// A description of the role.
     pub comment: Option<String>,
-    /// Its rights, such as `settings.modify`.
+    /// The role's privileges, such as `settings.modify`.
     pub rights: Vec<String>,
 }
 
@@ -151,20 +151,20 @@ impl Item for Role {
     }
 }
 
-/// An example of a role's rights. In the attribute itself, a list would need more of syn than it has by
-/// default.
+/// Example privileges for the OpenAPI schema. A list literal in the attribute would need a
+/// non-default feature of syn.
 const SOME_RIGHTS: [&str; 1] = ["settings.modify"];
 
 /// Adds a role.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct AddRole {
-    /// Its name.
+    /// The role's name.
     #[schemars(example = &"storage")]
     pub name: String,
-    /// What it is for.
+    /// A description of the role.
     pub comment: Option<String>,
-    /// Its rights, such as `settings.modify`.
+    /// The role's privileges, such as `settings.modify`.
     #[schemars(example = SOME_RIGHTS)]
     pub rights: Vec<String>,
 }
@@ -180,17 +180,17 @@ impl Operation for AddRole {
     }
 }
 
-/// Changes a role that is not built in. What is not given stays as it is.
+/// Updates a custom role. Omitted fields are unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct SetRole {
-    /// Which role.
+    /// The role's name or id.
     pub role: String,
-    /// Its new name.
+    /// The new name.
     pub name: Option<String>,
-    /// What it is for; an empty text takes that away.
+    /// The new description; an empty string removes it.
     pub comment: Option<String>,
-    /// All its rights from now on.
+    /// The complete new list of privileges.
     pub rights: Option<Vec<String>>,
 }
 
@@ -205,11 +205,11 @@ impl Operation for SetRole {
     }
 }
 
-/// Removes a role that is not built in, with the grants of it.
+/// Removes a custom role and all grants of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveRole {
-    /// Which role.
+    /// The role's name or id.
     pub role: String,
 }
 

@@ -1,5 +1,5 @@
-//! Who may do what: users, groups, roles, grants, tokens and sessions. A name in a request is the
-//! name that is shown, or the id.
+//! Access control operations: users, groups, roles, grants, tokens and sessions. Requests accept
+//! either a display name or an id.
 
 mod codes;
 mod grants;
@@ -27,13 +27,13 @@ pub use users::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Something that was removed, with what went with it.
+/// A removed user, group or role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Gone {
     /// Its name.
     pub name: String,
-    /// Its id, in full.
+    /// Its full id.
     pub id: String,
-    /// How many grants and tokens ended with it.
+    /// The number of grants and tokens removed with it.
     pub ended: u32,
 }

@@ -1,4 +1,4 @@
-//! The caller itself: who it is and what it may do, and the sessions in which it is signed in.
+//! The caller's identity, privileges and sessions.
 
 use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Item, Listed, Method, Operation, Whole};
 
-/// Asks who the caller is, and what it may do.
+/// Returns the caller's identity and privileges.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetSelf {}
@@ -22,35 +22,35 @@ impl Operation for GetSelf {
     }
 }
 
-/// Who the caller is, and what it may do.
+/// The caller's identity and privileges.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Myself {
-    /// Its name.
+    /// The caller's name.
     pub name: String,
-    /// How it came in: `socket`, `session` of a sign-in link, `session NODE`, `token ID` or `node ID`.
+    /// How the caller authenticated: `socket`, `session` (a sign-in link), `session NODE`,
+    /// `token ID` or `node ID`.
     pub via: String,
-    /// Whether it is a user of the Data Center, and not of a host.
+    /// Whether the caller is a cluster user rather than a local user of a host.
     pub user: bool,
-    /// How many recovery codes it has left, where it shows one-time codes beside its password; else
-    /// `None`.
+    /// The number of unused recovery codes; `None` if TOTP is not enabled.
     #[serde(default)]
     pub codes: Option<u32>,
-    /// What it may do.
+    /// The caller's privileges.
     pub rights: Vec<Held>,
 }
 
-/// A right that somebody has.
+/// A privilege that the caller holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Held {
-    /// The right, such as `settings.modify`.
+    /// The privilege, such as `settings.modify`.
     pub right: String,
-    /// Whether it holds on all paths; else it holds on some.
+    /// Whether it applies to all paths rather than only some.
     pub everywhere: bool,
-    /// What gives it.
+    /// What grants the privilege.
     pub reason: String,
 }
 
-/// Makes a sign-in link for the caller, which is good once, for five minutes.
+/// Creates a single-use sign-in link for the caller, valid for five minutes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MakeLink {}
@@ -69,28 +69,28 @@ impl Operation for MakeLink {
 /// A sign-in link.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LinkMade {
-    /// Where to open it in a browser.
+    /// The URL to open in a browser.
     pub url: String,
     /// The same link at the other addresses of the node.
     #[serde(default)]
     pub others: Vec<String>,
-    /// Until when it is good, as RFC 3339.
+    /// When the link expires, as RFC 3339.
     pub expires: String,
 }
 
-/// Without the secret.
+/// Omits the secret.
 impl std::fmt::Debug for LinkMade {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "LinkMade(.., {})", self.expires)
     }
 }
 
-/// Lists the sessions that the nodes have seen since their agents started: the caller's own, or those
-/// of a user. A node that does not answer within two seconds is left out.
+/// Lists the sessions of the caller or of a user that the nodes have seen since their agents
+/// started. Nodes that do not respond within two seconds are omitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListSessions {
-    /// Which user; `None` for the caller.
+    /// The user's name or id; `None` for the caller.
     pub user: Option<String>,
 }
 
@@ -109,23 +109,23 @@ impl Operation for ListSessions {
 /// A session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Session {
-    /// Its id, in full.
+    /// The full id.
     pub id: String,
-    /// Whose session it is.
+    /// The name of the session's user.
     pub name: String,
-    /// Whether it is the one that asks.
+    /// Whether this is the session that made the request.
     pub current: bool,
-    /// When somebody signed in, as RFC 3339.
+    /// When the user signed in, as RFC 3339.
     pub begun: String,
-    /// When it was used last, as RFC 3339.
+    /// When the session was last used, as RFC 3339.
     pub used: String,
-    /// When it ends in any case, as RFC 3339.
+    /// When the session expires regardless of use, as RFC 3339.
     pub ends: String,
-    /// The address from which it was used last.
+    /// The client address of the last use.
     pub address: Option<String>,
-    /// What the browser calls itself.
+    /// The browser's user agent.
     pub browser: Option<String>,
-    /// The name of the node on which it was used last.
+    /// The name of the node on which the session was last used.
     pub node: String,
 }
 
@@ -135,13 +135,13 @@ impl Item for Session {
     }
 }
 
-/// Ends a session before its time, on all nodes.
+/// Revokes a session on all nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EndSession {
-    /// Its id, as the list tells it.
+    /// The session's id, as shown in the session list.
     pub id: String,
-    /// Whose session it is; `None` for the caller's.
+    /// The session's user; `None` for the caller.
     #[serde(default)]
     pub user: Option<String>,
 }
@@ -161,7 +161,7 @@ impl Operation for EndSession {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SignOut {
-    /// Which user.
+    /// The user's name or id.
     pub user: String,
 }
 
@@ -176,9 +176,9 @@ impl Operation for SignOut {
     }
 }
 
-/// A user that is signed out everywhere.
+/// A user who has been signed out on all nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SignedOut {
-    /// Its name.
+    /// The user's name.
     pub name: String,
 }

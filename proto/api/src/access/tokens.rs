@@ -1,4 +1,4 @@
-//! API tokens, by which programs ask in the name of a user.
+//! API tokens, with which programs act on behalf of a user.
 
 use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
@@ -25,19 +25,19 @@ impl Operation for ListTokens {
 /// A token, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Token {
-    /// Its name; with a suffix where two tokens were given the same name.
+    /// The token's name, with a suffix if two tokens have the same name.
     pub name: String,
-    /// Its id, in full.
+    /// The full id.
     pub id: String,
-    /// The name of the user whose rights it has.
+    /// The name of the user whose privileges the token has.
     pub user: String,
-    /// What it may be used for: `read`, `all`, or `ROLE@PATH`.
+    /// The token's scopes: `read`, `all`, or `ROLE@PATH`.
     pub scopes: Vec<String>,
-    /// When it was made, as RFC 3339.
+    /// When the token was created, as RFC 3339.
     pub created: String,
     /// When it expires, as RFC 3339; `None` for never.
     pub expires: Option<String>,
-    /// When it was used last, to the hour, as RFC 3339.
+    /// When the token was last used, accurate to the hour, as RFC 3339.
     pub used: Option<String>,
 }
 
@@ -47,28 +47,29 @@ impl Item for Token {
     }
 }
 
-/// Makes a token. Its text is told only in this answer.
+/// Creates a token. Its secret is returned only in this response.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateToken {
-    /// Its name.
+    /// The token's name.
     pub name: String,
-    /// Whose rights it gets.
+    /// The user whose privileges the token gets.
     pub user: String,
-    /// What it may be used for: `read` (the default, without secrets), `secrets` (reading settings with their
-    /// secrets), `all` that the user may do but to decide who may do what, or `ROLE@PATH`. Several add up.
+    /// The token's scopes, which are additive: `read` (the default; no secrets), `secrets` (read
+    /// settings including secrets), `all` (everything the user may do except managing access), or
+    /// `ROLE@PATH`.
     #[serde(default)]
     pub scopes: Vec<String>,
-    /// After how long it expires; `None` is 90 days, a span of zero means never.
+    /// Time until the token expires; `None` is 90 days, and zero means never.
     #[serde(default)]
     pub ttl: Option<Span>,
-    /// The password of the user: needed of users who make a token of their own while they are signed in
-    /// with it.
+    /// The user's password. Required when users who signed in with a password create a token for
+    /// themselves.
     #[serde(default)]
     pub current: Option<String>,
 }
 
-/// Without the password.
+/// Omits the password.
 impl std::fmt::Debug for CreateToken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "CreateToken({:?}, {:?}, {:?}, ..)", self.name, self.user, self.scopes)
@@ -89,24 +90,24 @@ impl Operation for CreateToken {
 /// A new token.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CreatedToken {
-    /// The token: what a program sends as `Authorization: Bearer TOKEN`.
+    /// The secret, which a program sends as `Authorization: Bearer TOKEN`.
     pub token: String,
-    /// What is kept of it.
+    /// The token's stored metadata.
     pub about: Token,
 }
 
-/// Without the secret.
+/// Omits the secret.
 impl std::fmt::Debug for CreatedToken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "CreatedToken({:?}, ..)", self.about)
     }
 }
 
-/// Ends a token for good.
+/// Permanently revokes a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeToken {
-    /// Its name, or its id.
+    /// The token's name or id.
     pub token: String,
 }
 

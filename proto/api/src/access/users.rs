@@ -1,4 +1,4 @@
-//! Users of the Data Center.
+//! Cluster users.
 
 use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
@@ -8,7 +8,7 @@ use super::Gone;
 use super::Token;
 use crate::{Item, Listed, Method, Operation, Span, Whole};
 
-/// Lists the users that the caller may see, by name.
+/// Lists the users visible to the caller, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListUsers {}
@@ -27,24 +27,23 @@ impl Operation for ListUsers {
 /// A user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct User {
-    /// Its name; with a suffix where two users were given the same name.
+    /// The user's name, with a suffix if two users have the same name.
     pub name: String,
-    /// Its id, in full.
+    /// The full id.
     pub id: String,
-    /// Whether it may sign in, and use its rights.
+    /// Whether the user may sign in and use their privileges.
     pub enabled: bool,
-    /// What an administrator noted.
+    /// An administrator's comment.
     pub comment: Option<String>,
-    /// Its mail address.
+    /// The e-mail address.
     pub mail: Option<String>,
-    /// When it expires, as RFC 3339; `None` for never.
+    /// When the account expires, as RFC 3339; `None` for never.
     pub expires: Option<String>,
-    /// The groups that it was put into.
+    /// The groups that the user directly belongs to.
     pub groups: Vec<String>,
-    /// Whether it has a password.
+    /// Whether the user has a password.
     pub password: bool,
-    /// How many recovery codes it has left, where it shows one-time codes beside its password; else
-    /// `None`.
+    /// The number of unused recovery codes; `None` if TOTP is not enabled.
     #[serde(default)]
     pub codes: Option<u32>,
 }
@@ -59,18 +58,18 @@ impl Item for User {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct AddUser {
-    /// Its name.
+    /// The user's name.
     #[schemars(example = &"ada")]
     pub name: String,
-    /// Its password; `None` for a user that cannot sign in with one yet.
+    /// The password; with `None`, the user cannot sign in by password yet.
     pub password: Option<String>,
-    /// What to note.
+    /// An optional comment.
     pub comment: Option<String>,
-    /// Its mail address.
+    /// The e-mail address.
     pub mail: Option<String>,
-    /// After how long it expires; `None` for never.
+    /// Time until the account expires; `None` for never.
     pub expires: Option<Span>,
-    /// The groups to put it into.
+    /// The groups to add the user to.
     pub groups: Vec<String>,
 }
 
@@ -84,31 +83,32 @@ impl Operation for AddUser {
         Resource::Access
     }
 
-    /// Who puts users into groups gives what is granted to these, wherever that is.
+    /// Group membership confers the group's grants on any path, so changing it requires the
+    /// privilege on `/`.
     fn parts(&self) -> Vec<Resource<'_>> {
         (!self.groups.is_empty()).then_some(Resource::Root).into_iter().collect()
     }
 }
 
-/// Changes a user. What is not given stays as it is.
+/// Updates a user. Omitted fields are unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct SetUser {
-    /// Which user.
+    /// The user's name or id.
     pub user: String,
-    /// Its new name.
+    /// The new name.
     pub name: Option<String>,
-    /// What to note; an empty text takes the note away.
+    /// The new comment; an empty string removes it.
     pub comment: Option<String>,
-    /// Its mail address; an empty text takes it away.
+    /// The new e-mail address; an empty string removes it.
     pub mail: Option<String>,
-    /// After how long it expires, counted from now; a span of zero means never.
+    /// Time from now until the account expires; zero means never.
     pub expires: Option<Span>,
-    /// Whether it may sign in, and use its rights.
+    /// Whether the user may sign in and use their privileges.
     pub enabled: Option<bool>,
-    /// The groups to put it into.
+    /// The groups to add the user to.
     pub join: Vec<String>,
-    /// The groups to take it out of.
+    /// The groups to remove the user from.
     pub quit: Vec<String>,
 }
 
@@ -122,18 +122,19 @@ impl Operation for SetUser {
         Resource::Account(&self.user)
     }
 
-    /// Who puts users into groups gives what is granted to these, wherever that is.
+    /// Group membership confers the group's grants on any path, so changing it requires the
+    /// privilege on `/`.
     fn parts(&self) -> Vec<Resource<'_>> {
         let has_groups = !self.join.is_empty() || !self.quit.is_empty();
         has_groups.then_some(Resource::Root).into_iter().collect()
     }
 }
 
-/// Removes a user for good, with its tokens and the grants to it.
+/// Permanently removes a user, with their tokens and grants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveUser {
-    /// Which user.
+    /// The user's name or id.
     pub user: String,
 }
 
@@ -148,16 +149,16 @@ impl Operation for RemoveUser {
     }
 }
 
-/// Gives a user another password. All sessions of the user end; its tokens end only on request.
+/// Changes a user's password and ends all their sessions. Tokens are revoked only on request.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "SetPassword")]
 pub struct ChangePassword {
-    /// Which user.
+    /// The user's name or id.
     pub user: String,
     /// The new password.
     pub password: String,
-    /// The password that it has now: needed of users who change their own.
+    /// The current password. Required when users change their own.
     #[serde(default)]
     pub current: Option<String>,
     /// Whether to revoke all tokens of the user in the same commit.
@@ -183,13 +184,14 @@ impl Operation for ChangePassword {
     }
 }
 
-/// A user with a new password, and what became of its tokens.
+/// The result of a password change: the user and the state of their tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PasswordChanged {
     /// The user.
     #[serde(flatten)]
     pub user: User,
-    /// The tokens that still work. Whoever knew the old password may have created some.
+    /// The tokens that are still valid. Anyone who knew the old password may have created some of
+    /// them.
     #[serde(default)]
     pub tokens: Vec<Token>,
     /// The tokens that were revoked.
@@ -201,16 +203,16 @@ pub struct PasswordChanged {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetPassword {
-    /// Which user.
+    /// The user's name or id.
     pub user: String,
     /// The new password.
     pub password: String,
-    /// The password that it has now: needed of users who change their own.
+    /// The current password. Required when users change their own.
     #[serde(default)]
     pub current: Option<String>,
 }
 
-/// Without the passwords.
+/// Omits the passwords.
 impl std::fmt::Debug for SetPassword {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "SetPassword({:?}, ..)", self.user)
@@ -228,13 +230,13 @@ impl Operation for SetPassword {
     }
 }
 
-/// Asks whether a user may do something, and why.
+/// Checks whether a user has a privilege on a path, and explains why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CanUser {
-    /// Which user.
+    /// The user's name or id.
     pub user: String,
-    /// The right, such as `settings.modify`.
+    /// The privilege, such as `settings.modify`.
     #[schemars(example = "settings.modify")]
     pub right: String,
     /// The path, such as `/settings/storage/nas1`.
@@ -253,13 +255,13 @@ impl Operation for CanUser {
     }
 }
 
-/// Whether a user may do something.
+/// The result of a permission check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Verdict {
-    /// Whether it may.
+    /// Whether the user has the privilege.
     pub allowed: bool,
-    /// What gives it the right, or what is missing or forbids it.
+    /// What grants the privilege, or what is missing or denies it.
     pub reason: String,
-    /// What would help where it may not.
+    /// How to obtain the privilege, if the user lacks it.
     pub hint: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! Accounts at CAs that speak ACME.
+//! ACME account operations.
 
 use std::time::Duration;
 
@@ -44,8 +44,8 @@ impl Operation for GetAccount {
     }
 }
 
-/// Registers an account at a CA, once for all nodes. Asking again for the same account finishes a registration that
-/// was cut off.
+/// Registers an ACME account at a CA, once for the whole cluster. Repeating the request completes
+/// an interrupted registration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct AddAccount {
@@ -53,15 +53,15 @@ pub struct AddAccount {
     pub name: String,
     /// `letsencrypt` (the default), `letsencrypt-staging`, `zerossl`, `google`, `buypass`, or the URL of a directory.
     pub directory: Option<String>,
-    /// Mail addresses that the CA may write to.
+    /// Contact e-mail addresses for the CA.
     pub contact: Vec<String>,
-    /// Whether the caller agrees to the CA's terms. Without it the error tells where they are.
+    /// Whether the caller accepts the CA's terms of service. If not, the error gives their URL.
     pub agree: bool,
     /// The key id for external account binding.
     pub eab_kid: Option<String>,
-    /// The key for it, in base64url.
+    /// The HMAC key for external account binding, in base64url.
     pub eab_hmac_key: Option<String>,
-    /// The roots that the CA's server is verified with, in PEM.
+    /// The root certificates that verify the CA's server, in PEM.
     pub ca: Option<String>,
 }
 
@@ -80,13 +80,13 @@ impl Operation for AddAccount {
     }
 }
 
-/// Gives an ACME account other contacts, here and at its CA.
+/// Updates the contacts of an ACME account, both locally and at its CA.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct UpdateAccount {
     /// The name of the account.
     pub name: String,
-    /// The mail addresses.
+    /// The contact e-mail addresses.
     pub contact: Vec<String>,
 }
 
@@ -105,7 +105,8 @@ impl Operation for UpdateAccount {
     }
 }
 
-/// Gives an ACME account a new key. If this node stops halfway, another one finishes.
+/// Rolls an ACME account over to a new key. If this node stops partway, another node completes the
+/// rollover.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct RolloverAccount {
@@ -128,7 +129,8 @@ impl Operation for RolloverAccount {
     }
 }
 
-/// Closes an ACME account at its CA for good. Its certificates stay valid, and are not renewed.
+/// Permanently deactivates an ACME account at its CA. Its certificates stay valid but are not
+/// renewed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct DeactivateAccount {
@@ -151,7 +153,7 @@ impl Operation for DeactivateAccount {
     }
 }
 
-/// Forgets an ACME account that no certificate uses. The CA is not told.
+/// Removes an ACME account that no certificate uses. The CA is not notified.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct RemoveAccount {
@@ -173,23 +175,23 @@ impl Operation for RemoveAccount {
 /// An ACME account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AcmeAccount {
-    /// Its name.
+    /// The account's name.
     pub name: String,
-    /// The directory of its CA.
+    /// The directory URL of the CA.
     pub directory: String,
-    /// How it stands.
+    /// The account's state.
     pub state: AccountState,
-    /// Its URL at the CA.
+    /// The account URL at the CA.
     pub url: Option<String>,
-    /// The thumbprint of its key (RFC 7638); `None` where this node cannot open the key.
+    /// The thumbprint of the account key (RFC 7638); `None` if this node cannot decrypt the key.
     pub thumbprint: Option<String>,
-    /// Its mail addresses.
+    /// The contact e-mail addresses.
     pub contact: Vec<String>,
-    /// The terms that were agreed to.
+    /// The accepted terms of service.
     pub terms: Option<String>,
-    /// Who agreed.
+    /// Who accepted the terms.
     pub agreed_by: Option<String>,
-    /// When, in milliseconds since 1970.
+    /// When the terms were accepted, in milliseconds since 1970.
     pub agreed_ms: Option<u64>,
     /// The key id for external account binding.
     pub eab_kid: Option<String>,
@@ -203,18 +205,18 @@ impl Item for AcmeAccount {
     }
 }
 
-/// How an ACME account stands.
+/// The state of an ACME account.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum AccountState {
-    /// The CA has not confirmed it yet.
+    /// The CA has not confirmed the account yet.
     Registering,
-    /// It can order.
+    /// The account can order certificates.
     Valid,
-    /// It is getting a new key, and orders wait.
+    /// A key rollover is in progress; orders wait for it.
     RollingOver,
-    /// It is closed for good.
+    /// The account is permanently deactivated.
     Deactivated,
 }

@@ -1,4 +1,4 @@
-//! The Data Center's own CA.
+//! Operations on the cluster's internal CA.
 
 use peerage_model::access::{Area, Resource, Verb};
 use schemars::JsonSchema;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Method, Operation, Whole};
 
-/// Shows the Data Center's CA, with the roots to trust.
+/// Shows the internal CA, with the root certificates to trust.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct GetCa {}
@@ -22,14 +22,15 @@ impl Operation for GetCa {
     }
 }
 
-/// Makes the Data Center's CA, and the certificate `pages` for the pages of all nodes. The CA may sign for `internal`,
-/// `localhost`, private networks, and the present names and addresses of the nodes.
+/// Creates the internal CA, and the certificate `pages` for the web UI of all nodes. The CA may
+/// sign for `internal`, `localhost`, private networks, and the current names and addresses of the
+/// nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct InitCa {
-    /// Further domains, and networks as address/prefix, that it may sign for.
+    /// Additional domains, and networks as address/prefix, that the CA may sign for.
     pub permit: Vec<String>,
-    /// Whether it may sign for any name.
+    /// Whether the CA may sign for any name.
     pub unconstrained: bool,
 }
 
@@ -44,15 +45,15 @@ impl Operation for InitCa {
     }
 }
 
-/// Gives the Data Center's CA a new root beside the old one, or drops the old one.
+/// Rotates the internal CA: adds a new root beside the old one, or removes the old one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct RotateCa {
-    /// Further domains and networks that the new root may sign for.
+    /// Additional domains and networks that the new root may sign for.
     pub permit: Vec<String>,
-    /// Whether to drop the old root, since all clients trust the new one.
+    /// Whether to remove the old root, once all clients trust the new one.
     pub finish: bool,
-    /// Whether to finish though some nodes do not serve certificates of the new root yet.
+    /// Whether to finish even if some nodes do not serve certificates from the new root yet.
     pub force: bool,
 }
 
@@ -67,23 +68,24 @@ impl Operation for RotateCa {
     }
 }
 
-/// The Data Center's CA.
+/// The cluster's internal CA.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Ca {
-    /// Its root, and during a rotation the new one after it.
+    /// The root certificate, followed by the new root during a rotation.
     pub roots: Vec<CaRoot>,
     /// These roots in PEM: the file that clients trust.
     pub pem: String,
-    /// The domains and networks that it may sign for; empty for all.
+    /// The domains and networks that the CA may sign for; empty if unconstrained.
     pub permitted: Vec<String>,
     /// The nodes that do not serve certificates of the newest root yet.
     pub behind: Vec<String>,
-    /// The nodes that are gone and know the key of a root. Rotate and finish if there are any.
+    /// Former members that know a root key. If there are any, rotate the CA and finish the
+    /// rotation.
     pub known_to: Vec<String>,
 }
 
 impl Ca {
-    /// Whether the next step is to finish a rotation. Otherwise it is to make a new root, if there is any.
+    /// Returns whether the next step is to finish a rotation, rather than to create a new root.
     pub fn awaits_finish(&self) -> bool {
         self.roots.get(1).is_some_and(|new| !new.exposed)
     }
@@ -92,13 +94,13 @@ impl Ca {
 /// A root certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CaRoot {
-    /// Its common name.
+    /// The common name.
     pub name: String,
-    /// Its SHA-256, as browsers show it.
+    /// The SHA-256 fingerprint, as browsers show it.
     pub fingerprint: String,
-    /// When it ends, in milliseconds since 1970.
+    /// The expiry time, in milliseconds since 1970.
     pub until_ms: u64,
-    /// Whether a node that is gone knows its key.
+    /// Whether a former member knows the private key.
     #[serde(default)]
     pub exposed: bool,
 }

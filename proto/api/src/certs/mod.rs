@@ -1,4 +1,4 @@
-//! Certificates: accounts, plugins, orders, and the Data Center's own CA.
+//! Certificate operations: ACME accounts, plugins, orders and the internal CA.
 
 mod accounts;
 mod ca;
@@ -25,7 +25,7 @@ pub use peerage_model::certs::{Cost, DIRECTORIES, Finding, Leaf, Limit, Plan, St
 pub use plugins::{AcmePlugin, ListPlugins, PluginTest, RemovePlugin, SetPlugin, TestPlugin};
 pub use standing::{Cert, CertInstance, CertState, Deployment};
 
-/// How long an operation may take that waits for a CA or for DNS.
+/// Timeout for operations that wait for a CA or for DNS.
 pub const CA_PATIENCE: Duration = Duration::from_secs(180);
 
 /// An account, a plugin or a certificate that was removed.

@@ -1,4 +1,4 @@
-//! What can be asked about a certificate.
+//! Operations on certificates.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use super::{CA_PATIENCE, Cert, Dropped, Plan};
 use crate::settings::Fields;
 use crate::{Listed, Method, Operation, Whole};
 
-/// Lists the certificates, those that end first at the top. Each has only its worst instance.
+/// Lists the certificates, soonest expiry first. Each includes only its instance in the worst
+/// state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListCerts {}
@@ -45,16 +46,16 @@ impl Operation for GetCert {
     }
 }
 
-/// Adds a certificate, or changes its fields. Its nodes then order and deploy it by themselves.
+/// Adds a certificate or changes its fields. Its nodes then order and deploy it automatically.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct SetCert {
     /// The name of the certificate.
     pub name: String,
-    /// Fields of the section `certs`. A new one without `type` is `acme`, and gets the only account and the only plugin
-    /// unless it names others.
+    /// Fields of the section `certs`. For a new certificate, `type` defaults to `acme`, and the
+    /// account and plugin default to the only ones that exist.
     pub fields: Fields,
-    /// The fields to take away.
+    /// The fields to remove.
     pub unset: Vec<String>,
 }
 
@@ -69,15 +70,15 @@ impl Operation for SetCert {
     }
 }
 
-/// Tells what a certificate costs against the CA's limits. Nothing is written or sent.
+/// Estimates how much of the CA's rate limits a certificate uses. Nothing is written or sent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct PlanCert {
     /// The name of the certificate.
     pub name: String,
-    /// Fields of the section `certs`, over those that are stored.
+    /// Fields of the section `certs` that override the stored ones.
     pub fields: Fields,
-    /// Plans for so many nodes, up to 10,000, if that is more than there are.
+    /// The number of nodes to plan for, up to 10,000, if it exceeds the actual number.
     pub count: Option<u32>,
 }
 
@@ -92,15 +93,16 @@ impl Operation for PlanCert {
     }
 }
 
-/// Has the nodes try now what a certificate still lacks, or renew it. The answer does not wait for them.
+/// Makes the nodes retry a certificate's pending steps now, or renew it. Returns without waiting
+/// for them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct OrderCert {
     /// The name of the certificate.
     pub name: String,
-    /// Whether to get a new certificate though the one in force is good.
+    /// Whether to renew even though the current certificate is valid.
     pub renew: bool,
-    /// The node whose own certificate is meant; all where it is missing.
+    /// Limits the request to this node's instance; all nodes if omitted.
     pub on: Option<String>,
 }
 
@@ -115,15 +117,16 @@ impl Operation for OrderCert {
     }
 }
 
-/// Has the CA revoke a certificate. A new one with a new key is ordered, unless the certificate is disabled.
+/// Revokes a certificate at its CA. A replacement with a new key is ordered, unless the certificate
+/// is disabled.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct RevokeCert {
     /// The name of the certificate.
     pub name: String,
-    /// Why.
+    /// The revocation reason.
     pub reason: RevocationReason,
-    /// The node whose own certificate is meant; all where it is missing.
+    /// Limits the request to this node's instance; all nodes if omitted.
     pub on: Option<String>,
 }
 
@@ -142,16 +145,16 @@ impl Operation for RevokeCert {
     }
 }
 
-/// Takes over a certificate with its key, without a new order. A new one is for this node unless it is shared, and is
-/// `manual` unless it names an account.
+/// Imports a certificate with its key, without placing an order. A new entry applies to this node
+/// unless it is shared, and has the type `manual` unless it names an account.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ImportCert {
     /// The name of the certificate.
     pub name: String,
-    /// Fields of the section `certs`. Names and key type follow from the certificate.
+    /// Fields of the section `certs`. The names and key type are taken from the certificate.
     pub fields: Fields,
-    /// The leaf and the certificates that lead to its root, in PEM.
+    /// The leaf certificate and its chain, in PEM.
     pub chain: String,
     /// The private key, in PEM.
     pub key: String,
@@ -196,10 +199,10 @@ pub enum RevocationReason {
     /// No reason is given.
     #[default]
     Unspecified = 0,
-    /// Somebody else has its key.
+    /// The private key is compromised.
     KeyCompromise = 1,
     /// Another certificate replaces it.
     Superseded = 4,
-    /// Its names are not ours any more.
+    /// The certificate's names are no longer in use.
     CessationOfOperation = 5,
 }

@@ -1,4 +1,4 @@
-//! Plugins: the ways to prove to a CA that a name is ours.
+//! ACME challenge plugins, which prove control of a name to a CA.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub struct SetPlugin {
     pub name: String,
     /// Fields of the section `acme/plugins`.
     pub fields: Fields,
-    /// The fields to take away.
+    /// The fields to remove.
     pub unset: Vec<String>,
 }
 
@@ -49,13 +49,14 @@ impl Operation for SetPlugin {
     }
 }
 
-/// Tries an ACME plugin without a CA. It publishes a challenge, looks for it from several nodes, and withdraws it.
+/// Tests an ACME plugin without contacting a CA. It publishes a challenge, checks it from several
+/// nodes, and withdraws it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct TestPlugin {
     /// The name of the plugin.
     pub name: String,
-    /// The DNS name or IP address to try it with.
+    /// The DNS name or IP address to test with.
     pub domain: String,
 }
 
@@ -96,11 +97,11 @@ impl Operation for RemovePlugin {
 /// An ACME plugin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AcmePlugin {
-    /// Its name.
+    /// The plugin's name.
     pub name: String,
-    /// `http-01` or `dns-01`; empty where its document does not fit.
+    /// `http-01` or `dns-01`; empty if the plugin's settings are invalid.
     pub challenge: String,
-    /// Its fields, without the secret ones.
+    /// The plugin's fields, excluding secrets.
     pub fields: Fields,
     /// The certificates that use it.
     pub certs: Vec<String>,
@@ -112,11 +113,11 @@ impl Item for AcmePlugin {
     }
 }
 
-/// What the test of a plugin found.
+/// The result of a plugin test.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PluginTest {
-    /// Whether no finding has a fault.
+    /// Whether all checks succeeded.
     pub passed: bool,
-    /// What each node saw.
+    /// The result from each node.
     pub findings: Vec<Finding>,
 }

@@ -1,4 +1,5 @@
-//! How a certificate stands, worked out from its records. Any node can tell it for all nodes.
+//! Derives a certificate's status from its replicated records, so that any node can report it for
+//! all nodes.
 
 use peerage_model::certs::{Case, Catalog, Fleet, Hold, Holds, Issuer, Reason};
 use peerage_types::id::NodeId;
@@ -6,19 +7,21 @@ use peerage_types::id::NodeId;
 use super::{Cert, CertInstance, CertState, Deployment, Step};
 use crate::settings::Fields;
 
-/// From how many thousandths of its life on a certificate ends soon.
+/// Elapsed share of its lifetime, in thousandths, from which a certificate counts as expiring soon.
 const SOON: u64 = 750;
 
-/// From how many thousandths of its life on a certificate that still waits needs a person.
+/// Elapsed share of its lifetime, in thousandths, from which a certificate that is still waiting
+/// needs attention.
 const OVERDUE: u64 = 800;
 
-/// After how long without a step a certificate counts as waiting, in milliseconds, and what is said then.
+/// Time without progress after which a certificate counts as waiting, in milliseconds, followed by
+/// the message for that case.
 const STEP_MS: u64 = 15 * 60 * 1000;
 const UNTENDED: &str =
     "its order makes no progress: see `peerage status` and the version of its nodes";
 
 impl Cert {
-    /// The certificate of this name, whose document has these fields.
+    /// Builds the status of the certificate `name`, whose document has these fields.
     pub fn of(fleet: &Fleet, holds: &Holds, name: &str, fields: Fields) -> Self {
         let spec = fleet.catalog.spec(name);
         let slots = spec.iter().flat_map(|spec| Catalog::slots(name, spec, &fleet.roster));
@@ -90,7 +93,8 @@ impl CertInstance {
 }
 
 impl CertState {
-    /// How the way to the next certificate stands, and why; `None` where the one in force is good.
+    /// Returns the state of the pending order or renewal, with a reason, or `None` if the current
+    /// certificate needs none.
     pub fn of_order(case: &Case, hold: Option<&Hold>) -> Option<(Self, Option<String>)> {
         let (now_ms, (reason, due_ms)) = (case.fleet.now_ms, case.need());
         let (state, why) = match (case.source(), case.trouble()) {
@@ -123,7 +127,7 @@ impl CertState {
     }
 }
 
-/// What a certificate that is due waits for, where that may take long.
+/// Describes what a due certificate is waiting for, if the wait may be long.
 fn awaited(case: &Case, hold: Option<&Hold>) -> Option<String> {
     let Fleet { away, now_ms, .. } = case.fleet;
     let pause = case.pause().filter(|trouble| trouble.pause_ms > *now_ms);

@@ -1,4 +1,4 @@
-//! How a certificate stands. Times are in milliseconds since 1970.
+//! Certificate status types. Times are in milliseconds since 1970.
 
 use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
@@ -8,27 +8,28 @@ use super::{Finding, Leaf, Step};
 use crate::Item;
 use crate::settings::Fields;
 
-/// A certificate of the settings: one instance for each node, or one that the nodes share.
+/// A configured certificate, with one instance per node or a single shared one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Cert {
-    /// Its name.
+    /// The certificate's name.
     pub name: String,
-    /// Its fields, as they are stored, with the names of nodes.
+    /// The stored fields, with node ids replaced by names.
     pub fields: Fields,
     /// The worst state of its instances.
     pub state: CertState,
-    /// What is wrong, or what it waits for, with the CA's own words.
+    /// The error or the reason for waiting, including the CA's message.
     pub why: Option<String>,
-    /// When the first of its instances ends, in milliseconds since 1970.
+    /// The earliest expiry among the instances, in milliseconds since 1970.
     pub until_ms: Option<u64>,
-    /// Whether an instance has lived three quarters of its life. Its renewal is due well before.
+    /// Whether an instance has passed three quarters of its lifetime. Renewal is due well before
+    /// that.
     #[serde(default)]
     pub ends_soon: bool,
-    /// How many nodes get it.
+    /// The number of nodes that use the certificate.
     pub nodes: usize,
-    /// How many of them have deployed the certificate in force.
+    /// The number of those nodes that have deployed the current certificate.
     pub deployed: usize,
-    /// Its instances, the worst first.
+    /// The instances, worst state first.
     pub instances: Vec<CertInstance>,
 }
 
@@ -38,83 +39,83 @@ impl Item for Cert {
     }
 }
 
-/// One X.509 certificate, and the way to the next one.
+/// One X.509 certificate, and the progress of its renewal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CertInstance {
-    /// The node whose own it is; `None` for a shared one.
+    /// The node that the instance belongs to; `None` if it is shared.
     pub node: Option<String>,
-    /// How it stands.
+    /// The instance's state.
     pub state: CertState,
-    /// What is wrong, or what it waits for.
+    /// The error or the reason for waiting.
     pub why: Option<String>,
-    /// The names that it is to have.
+    /// The names that the certificate should cover.
     pub names: Vec<String>,
-    /// The certificate in force.
+    /// The current certificate.
     pub leaf: Option<Leaf>,
     /// The first half of the SHA-256 of its public key, in hex.
     pub key_id: Option<String>,
-    /// The latest step that is done; `None` before the first.
+    /// The last completed step; `None` before the first.
     pub step: Option<Step>,
-    /// The node that orders now.
+    /// The node that is currently placing the order.
     pub holder: Option<String>,
-    /// When it is renewed or tried again, in milliseconds since 1970.
+    /// The time of the next renewal or retry, in milliseconds since 1970.
     pub next_ms: Option<u64>,
-    /// Whether the CA has told when to renew (RFC 9773).
+    /// Whether the CA has suggested a renewal window (RFC 9773).
     pub has_window: bool,
-    /// How many attempts have failed in a row.
+    /// The number of consecutive failed attempts.
     pub failures: u32,
-    /// The latest pre-flight.
+    /// The results of the latest self-check.
     pub findings: Vec<Finding>,
-    /// What each of its nodes serves.
+    /// The deployment status on each node.
     pub deployments: Vec<Deployment>,
 }
 
-/// What one node serves.
+/// The deployment status of a certificate on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Deployment {
     /// The name of the node.
     pub node: String,
-    /// Whether it has deployed the certificate in force.
+    /// Whether the node has deployed the current certificate.
     pub done: bool,
-    /// The serial number that it deployed last.
+    /// The serial number of the last certificate that it deployed.
     pub serial: Option<String>,
-    /// Why it has not deployed the certificate in force.
+    /// Why the current certificate is not deployed.
     pub fault: Option<String>,
 }
 
-/// How a certificate stands, the worst first.
+/// The state of a certificate, ordered from worst to best.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum CertState {
-    /// It has ended, and no order is under way.
+    /// The certificate has expired, and no order is in progress.
     Expired,
     /// The latest attempt failed, or none can be made.
     Failing,
-    /// It is issued, and a node failed to deploy it or is down.
+    /// Issued, but a node failed to deploy it or is offline.
     Undeployed,
-    /// Its renewal is due, and nobody renews it now.
+    /// Renewal is due, but no node is renewing it.
     Due,
-    /// It waits for a limit or a pause of the CA, or for its node.
+    /// Waiting for a rate limit or backoff of the CA, or for its node.
     Waiting,
-    /// An order is under way.
+    /// An order is in progress.
     Ordering,
-    /// It is issued, and its nodes deploy it.
+    /// Issued, and being deployed.
     Deploying,
     /// All its nodes have deployed it.
     Valid,
-    /// It is turned off.
+    /// The certificate is disabled.
     Disabled,
 }
 
 impl CertState {
-    /// Whether nodes work on it, so that it changes soon.
+    /// Returns whether work is in progress, so that the state will change soon.
     pub fn is_under_way(self) -> bool {
         matches!(self, Self::Ordering | Self::Deploying)
     }
 
-    /// Whether a person should look at it.
+    /// Returns whether the state needs an administrator's attention.
     pub fn needs_person(self) -> bool {
         self <= Self::Due
     }

@@ -1,4 +1,4 @@
-//! Looking at guests.
+//! Read-only guest operations.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -15,14 +15,14 @@ use crate::{Item, Listed, Method, Operation, Span, Streamed, Whole, count, flag}
 
 const AUDIT: Verb = Verb::audit(Area::Guest);
 
-/// How many characters of its id name a guest.
+/// Minimum length of an id prefix that identifies a guest.
 const ID_MIN: usize = 6;
 
-/// Lists the guests of all nodes, by node and name.
+/// Lists the guests of all nodes, sorted by node and name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListGuests {
-    /// Which guests, such as `tag:prod state:running`; all where it is empty.
+    /// A guest selector, such as `tag:prod state:running`; empty selects all.
     pub target: String,
 }
 
@@ -51,52 +51,53 @@ pub struct Guest {
     pub engine: Engine,
     /// The engine's id for it.
     pub id: String,
-    /// What names it in paths and rights: the name of a container, the id of a VM.
+    /// The guest's identifier in paths and permissions: the name of a container or the id of a VM.
     pub key: String,
-    /// What it is.
+    /// The kind of guest.
     pub kind: Kind,
-    /// Its state; `unknown` while its node does not answer, or its engine does not run.
+    /// The guest's state; `unknown` while its node does not respond or its engine is not running.
     pub state: State,
-    /// The engine's own word for the state, as it was last heard.
+    /// The last status string reported by the engine.
     pub engine_state: String,
-    /// Since when it runs, or is stopped, as RFC 3339.
+    /// When the guest started or stopped, as RFC 3339.
     pub since: Option<String>,
-    /// The processor time that it uses, in percent of one processor.
+    /// CPU usage, in percent of one CPU.
     pub cpu_percent: Option<f64>,
-    /// The memory that it uses, in bytes.
+    /// Memory usage, in bytes.
     pub memory_bytes: Option<u64>,
     /// Its IP addresses.
     pub addresses: Vec<String>,
     /// Its MAC addresses.
     pub macs: Vec<String>,
-    /// The image that it was made of.
+    /// The image that the guest was created from.
     pub image: Option<String>,
-    /// What starts and stops it.
+    /// The manager that starts and stops the guest.
     pub managed_by: Option<Manager>,
-    /// Its tags: those that were given here, and those of its engine.
+    /// The tags assigned in peerage and those reported by the engine.
     pub tags: Vec<String>,
     /// The tags of its node.
     pub node_tags: Vec<String>,
-    /// How its engine answers, as it was last heard.
+    /// The last known health of the guest's engine.
     pub engine_health: Health,
-    /// How long ago all this was last known to be true, in seconds; `None` where it is true now.
+    /// The age of this data, in seconds; `None` if it is current.
     pub age_s: Option<f64>,
-    /// The name of the member that runs in it.
+    /// The name of the cluster member that runs inside this guest.
     pub member: Option<String>,
 }
 
 impl Guest {
-    /// Its place in the tree of rights.
+    /// Returns the guest's resource for permission checks.
     pub fn resource(&self) -> Resource<'_> {
         Resource::Guest { node: &self.node_id, engine: self.engine.word(), key: &self.key }
     }
 
-    /// `NODE/ENGINE:NAME`.
+    /// Returns `NODE/ENGINE:NAME`.
     pub fn full_name(&self) -> String {
         format!("{}/{}:{}", self.node, self.engine, self.name)
     }
 
-    /// Whether it differs from an earlier look in nothing but what changes by itself.
+    /// Returns whether the guest equals `before`, ignoring CPU usage, memory usage and the exact
+    /// age.
     pub fn is_as(&self, before: &Self) -> bool {
         let Self { cpu_percent, memory_bytes, age_s, .. } = *before;
         self.age_s.is_some() == age_s.is_some()
@@ -134,14 +135,14 @@ impl Subject for Guest {
     }
 }
 
-/// A guest as people name it: `NODE/[ENGINE:]NAME`.
+/// A guest reference as users type it: `NODE/[ENGINE:]NAME`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GuestName {
     /// Its node.
     pub node: String,
-    /// Its engine, where that is said.
+    /// The engine, if given.
     pub engine: Option<Engine>,
-    /// Its name, its id, or the beginning of its id.
+    /// The guest's name, id or id prefix.
     pub name: String,
 }
 
@@ -163,7 +164,8 @@ impl FromStr for GuestName {
 }
 
 impl GuestName {
-    /// The guests of its node that may be meant. The beginning of an id counts only where no name or id fits.
+    /// Returns the matching guests among those of its node. Id prefixes are tried only if no name
+    /// or full id matches.
     pub fn among<'g>(&self, guests: &'g [Guest]) -> Vec<&'g Guest> {
         let all = guests.iter().filter(|it| self.engine.is_none_or(|engine| engine == it.engine));
         let named: Vec<_> =
@@ -171,18 +173,18 @@ impl GuestName {
         if !named.is_empty() || self.name.len() < ID_MIN {
             return named;
         }
-        // Where the id is the name, its beginning is the beginning of another name.
+        // Skip guests whose id is their name, or the prefix would match a different name.
         all.filter(|guest| guest.id != guest.name && guest.id.starts_with(&self.name)).collect()
     }
 }
 
-/// Tells the tree of the Data Center: each node with its engines and its guests.
+/// Returns the resource tree: each node with its engines and guests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct GetTree {
-    /// Which guests, such as `tag:prod state:running`; all where it is empty.
+    /// A guest selector, such as `tag:prod state:running`; empty selects all.
     pub target: String,
-    /// Whether to leave the guests out, and tell only the nodes and their engines.
+    /// Whether to omit the guests and return only the nodes and their engines.
     #[serde(deserialize_with = "flag")]
     pub bare: bool,
 }
@@ -199,7 +201,7 @@ impl Operation for GetTree {
     }
 }
 
-/// A node with what the caller may see of its guests.
+/// A node, with those of its guests that are visible to the caller.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Branch {
     /// The name of the node.
@@ -210,22 +212,23 @@ pub struct Branch {
     pub state: MemberState,
     /// Its tags.
     pub tags: Vec<String>,
-    /// Its maintenance, while that lasts.
+    /// The node's maintenance state, if it is in maintenance.
     pub maintenance: Option<Maintenance>,
     /// The guest of another node in which this node runs.
     pub host: Option<Host>,
-    /// Whether its guests are known. They are not where neither the node nor a keeper has answered.
+    /// Whether the node's guests are known. False if neither the node nor a holder of its inventory
+    /// replica responded.
     pub known: bool,
-    /// How long ago its guests were last known to be as they are listed, in seconds; `None` where they are now.
+    /// The age of the guest list, in seconds; `None` if it is current.
     pub age_s: Option<f64>,
     /// Its engines.
     pub engines: Vec<EngineStatus>,
-    /// Its guests, by name.
+    /// Its guests, sorted by name.
     pub guests: Vec<Guest>,
 }
 
 impl Item for Branch {
-    /// A branch is made for its caller, guest by guest.
+    /// No check is needed: a branch is already filtered guest by guest for its caller.
     fn right(&self) -> Option<Right<'_>> {
         None
     }
@@ -245,27 +248,30 @@ pub struct Host {
 /// An engine of a node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct EngineStatus {
-    /// Which.
+    /// The engine.
     pub engine: Engine,
-    /// The user of the host whose rootless engine it is.
+    /// The host user who owns the engine, if it is rootless.
     pub user: Option<u32>,
-    /// How it answers.
+    /// The engine's health.
     pub health: Health,
     /// What is wrong, and what to do.
     pub message: Option<String>,
-    /// How long ago it last told its guests, in seconds; `None` while it is well, and where it never did.
+    /// Seconds since the engine last listed its guests; `None` if it is healthy or has never listed
+    /// them.
     pub age_s: Option<f64>,
-    /// How many guests run by their control groups, where the engine cannot be asked.
+    /// The number of running guests according to their cgroups, if the engine cannot be queried.
     pub running: Option<u32>,
 }
 
 impl EngineStatus {
-    /// Whether people are to hear of its trouble. An engine that does not run, and has no known guests, is only installed.
+    /// Returns whether a problem with this engine is worth reporting. An engine that is not running
+    /// and has no known guests is merely installed.
     pub fn is_news(&self) -> bool {
         self.health != Health::Absent || self.age_s.is_some() || self.running > Some(0)
     }
 
-    /// What is wrong with it on this node, in one sentence; `None` where nothing is.
+    /// Returns a one-sentence description of the engine's problem on `node`, or `None` if there is
+    /// none.
     pub fn trouble(&self, node: &str) -> Option<String> {
         let (engine, health, why) = (self.engine, self.health.word(), self.message.as_ref()?);
         let user = self.user.map(|user| format!(" of the user {user}")).unwrap_or_default();
@@ -274,7 +280,7 @@ impl EngineStatus {
     }
 }
 
-/// Tells one guest, with its load and its events.
+/// Returns one guest, with its load history and events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetGuest {
@@ -303,39 +309,40 @@ pub struct GuestDetail {
     /// The guest.
     #[serde(flatten)]
     pub guest: Guest,
-    /// The path on which rights for it are granted.
+    /// The resource path on which permissions for the guest are granted.
     pub path: String,
     /// What is wrong with its engine.
     pub trouble: Option<String>,
-    /// What each action does to it, by the action's word.
+    /// A description of each action's effect on the guest, by action name.
     pub effects: BTreeMap<String, String>,
-    /// Its load of the last ten minutes, every 15 s, the oldest first.
+    /// Load samples of the last ten minutes, one per 15 s, oldest first.
     pub samples: Vec<Sample>,
-    /// What happened to it since the agent of its node started, the latest first.
+    /// The guest's events since its node's agent started, newest first.
     pub events: Vec<Moment>,
 }
 
 /// The load of a guest at one time.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Sample {
-    /// The processor time, in percent of one processor.
+    /// CPU usage, in percent of one CPU.
     pub cpu_percent: Option<f64>,
-    /// The memory, in bytes.
+    /// Memory usage, in bytes.
     pub memory_bytes: Option<u64>,
 }
 
-/// Tells all guests, and then each guest again whenever it changes. Loads and ages are no changes.
+/// Streams all guests, and then each guest again whenever it changes. Changes of load or age do not
+/// count.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct WatchGuests {
-    /// Which guests, such as `tag:prod state:running`; all where it is empty.
+    /// A guest selector, such as `tag:prod state:running`; empty selects all.
     pub target: String,
-    /// It is not read: a stream that is opened again begins with all guests.
+    /// Ignored: a reopened stream starts again with all guests.
     pub last_event_id: Option<String>,
-    /// After how long the stream ends by itself; `None` for never.
+    /// How long the stream stays open; `None` for no limit.
     #[serde(rename = "for")]
     pub lasts: Option<Span>,
-    /// After how many items the stream ends by itself; `None` for never.
+    /// The number of items after which the stream ends; `None` for no limit.
     #[serde(deserialize_with = "count")]
     pub limit: Option<NonZeroU32>,
 }
@@ -354,9 +361,9 @@ impl Operation for WatchGuests {
 /// A guest that is new, has changed, or is gone.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GuestChange {
-    /// Whether it does not exist any more, or does not fit the target any more.
+    /// Whether the guest no longer exists or no longer matches the selector.
     pub gone: bool,
-    /// The guest, as it is or was last.
+    /// The guest's current or last known state.
     pub guest: Guest,
 }
 
@@ -370,7 +377,7 @@ impl Item for GuestChange {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WhoHas {
-    /// What is looked for. A name may have `*` and `?`.
+    /// The search term. A name may contain the wildcards `*` and `?`.
     pub what: String,
 }
 
@@ -386,14 +393,14 @@ impl Operation for WhoHas {
     }
 }
 
-/// A node or a guest that has what was looked for.
+/// A node or guest that matches a search.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Holder {
     /// The name of the node, or of the guest's node.
     pub node: String,
     /// The id of that node.
     pub node_id: String,
-    /// The guest; `None` where the node itself has it.
+    /// The matching guest; `None` if the node itself matches.
     pub guest: Option<Guest>,
 }
 

@@ -1,4 +1,4 @@
-//! The maintenance of a node.
+//! Node maintenance: drain and resume.
 
 use std::time::Duration;
 
@@ -9,29 +9,30 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Method, Operation, Span, Whole};
 
-/// How long a caller waits for all guests of a node. The node goes on without it.
+/// Client timeout for draining or resuming all guests of a node. The node continues after it
+/// expires.
 const PATIENCE: Duration = Duration::from_secs(24 * 3600);
 
-/// Marks a node as in maintenance, and stops its guests one after the other. It needs `guest.power` on each of them. The
-/// node goes on when the caller hangs up.
+/// Puts a node into maintenance and stops its guests one at a time. Requires `guest.power` on each
+/// guest. The drain continues if the caller disconnects.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DrainNode {
-    /// Which node.
+    /// The node to drain.
     pub node: String,
-    /// Whether only to tell what would be done.
+    /// Whether to only report the plan.
     #[serde(default)]
     pub dry_run: bool,
-    /// Why, for those who see the node in maintenance.
+    /// The reason, shown with the node's maintenance state.
     #[serde(default)]
     pub reason: String,
-    /// How long each guest is given, as for one guest alone.
+    /// The timeout for each guest, as for a single power action.
     #[serde(default)]
     pub timeout: Option<Span>,
-    /// Whether to answer with the plan at once, and not with the result.
+    /// Whether to return the plan immediately instead of waiting for the result.
     #[serde(default)]
     pub detach: bool,
-    /// Whether only to mark the node, and stop nothing. The node need not answer for that.
+    /// Whether to only mark the node, without stopping guests. The node need not be reachable.
     #[serde(default)]
     pub mark_only: bool,
 }
@@ -51,20 +52,21 @@ impl Operation for DrainNode {
     }
 }
 
-/// Starts the guests that a drain has stopped, in the opposite order, and ends the maintenance once all of them run. A
-/// drain that is under way ends after its present guest.
+/// Starts the guests that a drain stopped, in reverse order, and ends the maintenance once all are
+/// running. A drain in progress stops after its current guest.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ResumeNode {
-    /// Which node.
+    /// The node to resume.
     pub node: String,
-    /// Whether only to tell what would be done.
+    /// Whether to only report the plan.
     #[serde(default)]
     pub dry_run: bool,
-    /// Whether to answer with the plan at once, and not with the result.
+    /// Whether to return the plan immediately instead of waiting for the result.
     #[serde(default)]
     pub detach: bool,
-    /// Whether only to end the maintenance, and start nothing. The node need not answer for that.
+    /// Whether to only end the maintenance, without starting guests. The node need not be
+    /// reachable.
     #[serde(default)]
     pub mark_only: bool,
 }
@@ -84,21 +86,22 @@ impl Operation for ResumeNode {
     }
 }
 
-/// What a drain or a resume does, or has done.
+/// The plan or result of a drain or resume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DrainReport {
     /// The name of the node.
     pub node: String,
-    /// Its maintenance now.
+    /// The node's current maintenance state.
     pub maintenance: Option<Maintenance>,
-    /// The guests, in their order.
+    /// One step per guest, in execution order.
     pub steps: Vec<DrainStep>,
-    /// Why guests may run that no step names. A drain is not complete then.
+    /// Reasons why guests missing from the steps may be running. If there are any, the drain is
+    /// incomplete.
     pub unseen: Vec<String>,
 }
 
 impl DrainReport {
-    /// Whether nothing has failed, and no guest may have been missed.
+    /// Returns whether no step failed and no guest can have been missed.
     pub fn is_complete(&self) -> bool {
         self.unseen.is_empty() && self.steps.iter().all(|it| it.outcome != StepOutcome::Failed)
     }
@@ -113,29 +116,29 @@ pub struct DrainStep {
     pub key: String,
     /// Its name.
     pub name: String,
-    /// What becomes of it.
+    /// The outcome for this guest.
     pub outcome: StepOutcome,
-    /// The same in words.
+    /// A description of the outcome.
     pub message: String,
 }
 
-/// What becomes of a guest in a drain or a resume.
+/// The outcome for one guest in a drain or resume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum StepOutcome {
-    /// It is to be stopped, or started.
+    /// The guest will be stopped or started.
     Planned,
-    /// It was.
+    /// The guest was stopped or started.
     Done,
-    /// It is left as it is.
+    /// The guest is skipped.
     Left,
-    /// It could not be stopped, or started.
+    /// The guest could not be stopped or started.
     #[serde(other)]
     Failed,
 }
 
 impl StepOutcome {
-    /// Its word.
+    /// Returns the serialized name of the outcome.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Planned => "planned",

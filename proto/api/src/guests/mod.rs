@@ -1,6 +1,7 @@
-//! The guests of the Data Center: looking at them, power, tags, and the maintenance of nodes.
+//! Guest operations: queries, power actions, tags and node maintenance.
 //!
-//! A guest is named by its node, its engine and its `key`: the name of a container, the id of a VM.
+//! A guest is identified by its node, its engine and its `key`: the name of a container or the id
+//! of a VM.
 
 mod looking;
 mod maintenance;

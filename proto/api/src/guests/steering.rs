@@ -1,4 +1,4 @@
-//! Power and tags.
+//! Operations that change guests and nodes: power actions and tags.
 
 use std::time::Duration;
 
@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Method, Operation, Span, WRITING_MAX, Whole};
 
-/// Starts, stops, restarts, kills, pauses or resumes a guest, and waits until that is done. A guest that has not stopped
-/// in time is told as a failure; only Docker and Podman kill it then, and the answer says so.
+/// Starts, stops, restarts, kills, pauses or resumes a guest, and waits for completion. A guest
+/// that does not stop in time is reported as a failure. Only Docker and Podman kill it in that
+/// case, which the response reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PowerGuest {
@@ -20,14 +21,15 @@ pub struct PowerGuest {
     pub engine: Engine,
     /// Its key.
     pub key: String,
-    /// What is to be done.
+    /// The action to perform.
     pub action: Action,
-    /// How long the guest is given, at most one hour. Without it the guest is waited for 60 s, and Docker and Podman
-    /// keep to the container's own stop timeout.
+    /// The timeout, at most one hour. By default the agent waits 60 s, and Docker and Podman use
+    /// the container's own stop timeout.
     #[serde(default)]
     pub timeout: Option<Span>,
-    /// An id of at most 64 letters, digits and hyphens. For one hour, a request with the same id for the same guest is
-    /// answered with the result of the first, and does nothing. The agent makes one where there is none.
+    /// An idempotency key of at most 64 letters, digits and hyphens. For one hour, a request with
+    /// the same key for the same guest returns the first result and does nothing. The agent
+    /// generates one if it is omitted.
     #[serde(default)]
     pub operation: Option<String>,
 }
@@ -47,24 +49,25 @@ impl Operation for PowerGuest {
     }
 }
 
-/// An action that is done.
+/// The result of a power action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Powered {
     /// The id of the operation.
     pub operation: String,
     /// The guest, as `NODE/ENGINE:NAME`.
     pub guest: String,
-    /// What was asked for.
+    /// The requested action.
     pub action: Action,
-    /// Whether anything had to be done.
+    /// Whether the guest was not already in the target state.
     pub changed: bool,
     /// The state of the guest afterwards.
     pub state: State,
-    /// What has become of it.
+    /// A description of the outcome.
     pub message: String,
 }
 
-/// Gives tags to a guest, and takes others away. They stay with its key, also when a container is made anew.
+/// Adds and removes tags on a guest. Tags are bound to the guest's key, so they survive when a
+/// container is recreated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TagGuest {
@@ -74,10 +77,10 @@ pub struct TagGuest {
     pub engine: Engine,
     /// Its key.
     pub key: String,
-    /// The tags that it gets.
+    /// The tags to add.
     #[serde(default)]
     pub add: Vec<String>,
-    /// The tags that it loses.
+    /// The tags to remove.
     #[serde(default)]
     pub remove: Vec<String>,
 }
@@ -93,16 +96,16 @@ impl Operation for TagGuest {
     }
 }
 
-/// Gives tags to a node, and takes others away.
+/// Adds and removes tags on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TagNode {
-    /// Which node.
+    /// The node to tag.
     pub node: String,
-    /// The tags that it gets.
+    /// The tags to add.
     #[serde(default)]
     pub add: Vec<String>,
-    /// The tags that it loses.
+    /// The tags to remove.
     #[serde(default)]
     pub remove: Vec<String>,
 }
@@ -123,6 +126,6 @@ impl Operation for TagNode {
 pub struct Tagged {
     /// The node, or the guest as `NODE/ENGINE:KEY`.
     pub name: String,
-    /// The tags that were given here.
+    /// The tags assigned in peerage.
     pub tags: Vec<String>,
 }

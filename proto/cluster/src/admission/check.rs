@@ -1,13 +1,14 @@
-//! What must hold before a node is let in, in the order in which the member that is asked looks at it.
+//! The preconditions for admitting a node, in the order in which the seed checks them.
 
 use super::refusal::Refusal;
 
-/// One thing that must hold.
+/// A precondition for admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Check {
-    /// A seed answers.
+    /// A seed responds.
     Seed,
-    /// The joiner knows the secret, may be a member, and speaks the same version.
+    /// The joiner knows the secret, is eligible for membership, and has a compatible protocol
+    /// version.
     Proof,
     /// The clocks agree.
     Clock,
@@ -15,7 +16,7 @@ pub enum Check {
     Invitation,
     /// The name is free.
     Name,
-    /// The member reaches the joiner.
+    /// The member can dial the joiner back.
     WayBack,
 }
 
@@ -24,7 +25,7 @@ impl Check {
     pub const ALL: [Self; 6] =
         [Self::Seed, Self::Proof, Self::Clock, Self::Invitation, Self::Name, Self::WayBack];
 
-    /// The word for programs.
+    /// Returns the machine-readable name.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Seed => "seed",
@@ -38,7 +39,7 @@ impl Check {
 }
 
 impl Refusal {
-    /// The check that failed.
+    /// Returns the check that failed.
     pub fn check(&self) -> Check {
         match self {
             Self::Busy(_) | Self::SeedUnaccepted { .. } => Check::Seed,

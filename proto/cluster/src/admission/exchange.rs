@@ -1,6 +1,6 @@
-//! What joiner and member say to each other, in this order, on one stream of the join protocol:
-//! request, verdict, the whole state, "ready", admission. Neither side writes anything before the
-//! joiner is ready. A joiner that crashes after that may be admitted already, and asks again.
+//! Frames of the join protocol. Joiner and member exchange, in order and on one stream: request,
+//! verdict, full state, "ready", admission. Neither side writes anything before the joiner is
+//! ready. A joiner that crashes after that may already be admitted, and retries.
 
 use std::time::Duration;
 
@@ -13,48 +13,49 @@ use serde_bytes::ByteBuf;
 use super::refusal::Refusal;
 use super::verdict::JoinRequest;
 
-/// The more members there are, the more work is saved where admissions share a commit.
+/// Batching delay per member. The larger the cluster, the more work is saved by admitting joiners
+/// in one commit.
 const JOINERS_WAIT_PER_MEMBER: Duration = Duration::from_millis(3);
 const JOINERS_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// How long a joiner that is ready waits for other joiners, where there are so many members: 3 ms for each,
-/// and at most a second.
+/// Returns how long a ready joiner waits to be batched with others: 3 ms per member, at most one
+/// second.
 pub fn wait_for_joiners(members: usize) -> Duration {
     let members = u32::try_from(members).unwrap_or(u32::MAX);
     JOINERS_WAIT_PER_MEMBER.saturating_mul(members).min(JOINERS_WAIT_MAX)
 }
 
-/// What the joiner says.
+/// A frame sent by the joiner.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum JoinerFrame {
     /// The first frame.
     #[serde(rename = "request")]
     Request(JoinRequest),
-    /// The joiner has read the whole state, and its disk has room for it.
+    /// The joiner has received the full state and has disk space for it.
     #[serde(rename = "ready")]
     Ready,
 }
 
-/// What the member that was asked says.
+/// A frame sent by the member that handles the join.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum MemberFrame {
-    /// The member refuses, with the reason. The last frame.
+    /// The join is rejected, with the reason. The last frame.
     #[serde(rename = "refused")]
     Refused(#[serde(with = "super::refusal::sent")] Refusal),
     /// The member accepts the request so far; the state follows.
     #[serde(rename = "welcome")]
     Welcome {
-        /// The name of the member that was asked.
+        /// The name of the member that handles the join.
         #[serde(rename = "m")]
         member: String,
     },
     /// Part of the state.
     #[serde(rename = "changes")]
     Changes(Vec<ByteBuf>),
-    /// Part of what the members have agreed on ([`peerage_crdt::floor`]), encoded.
+    /// A chunk of the encoded GC watermark ([`peerage_crdt::floor`]).
     #[serde(rename = "floor")]
     Floor(ByteBuf),
-    /// The end of the state: up to which change the member has seen each writer.
+    /// The end of the state, with the member's version vector.
     #[serde(rename = "done")]
     Done(Seen),
     /// The joiner is a member now: these changes admit it. The last frame.
@@ -62,7 +63,7 @@ pub enum MemberFrame {
     Admitted(Vec<ByteBuf>),
 }
 
-/// A question among members before one admits: how often was this invitation used?
+/// Asks another member, before an admission, how often an invitation has been used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsesQuestion {
     /// The invitation.
@@ -73,13 +74,13 @@ pub struct UsesQuestion {
     pub joiner: NodeId,
 }
 
-/// The answer to a [`UsesQuestion`].
+/// The response to a [`UsesQuestion`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsesAnswer {
-    /// The nodes that the invitation has admitted, as far as the answering member knows.
+    /// The nodes admitted with the invitation, as far as the responder knows.
     #[serde(rename = "a", default)]
     pub admitted: Vec<NodeId>,
-    /// The nodes that the answering member, or a member that asked it lately, is about to admit.
+    /// The nodes about to be admitted by the responder, or by a member that recently queried it.
     #[serde(rename = "p", default)]
     pub pending: Vec<NodeId>,
     /// Whether the invitation was revoked.
@@ -87,22 +88,22 @@ pub struct UsesAnswer {
     pub revoked: bool,
 }
 
-/// How many nodes each list of an answer holds at most. Further nodes are left out: an invitation
-/// with more is used up anyway, or has no bound.
+/// Maximum number of nodes in each list of a response. The rest are omitted: an invitation with
+/// more is either used up or unlimited.
 pub const LISTED_MAX: usize = 64;
 
 macro_rules! frame {
     ($name:ty, $bound:expr) => {
         impl $name {
-            /// The binary form.
+            /// Encodes the frame.
             pub fn encode(&self) -> Vec<u8> {
                 codec::encode(self)
             }
 
-            /// Reads the binary form.
+            /// Decodes a frame.
             ///
             /// # Errors
-            /// [`DecodeError`], for bytes of any content.
+            /// [`DecodeError`] if the input is invalid. Arbitrary bytes are safe.
             pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
                 codec::decode(bytes, $bound)
             }
@@ -121,7 +122,7 @@ mod tests {
 
     use super::*;
 
-    /// What a member says whose version knows another cause of refusals.
+    /// Simulates a rejection from a newer version whose reason this version does not know.
     #[test]
     fn a_refusal_that_only_a_newer_version_knows_is_told_in_its_own_words() {
         #[derive(Serialize)]
@@ -155,7 +156,7 @@ mod tests {
         assert_eq!(refusal.to_string(), "this node is green");
         assert_eq!((refusal.hint().as_str(), refusal.weight()), ("paint it blue", 4));
         assert!(refusal.may_pass());
-        // A member passes it on as it heard it.
+        // A member forwards the rejection unchanged.
         let again = MemberFrame::Refused(refusal);
         assert_eq!(MemberFrame::decode(&again.encode()).unwrap(), again);
     }

@@ -1,4 +1,4 @@
-//! What is said when a node joins, as the first version said it.
+//! Golden test for the join protocol's frames, as encoded by the first version.
 
 use peerage_crdt::sync::Seen;
 use peerage_types::codec::golden::{Sample, holds};

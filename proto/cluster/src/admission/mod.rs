@@ -1,6 +1,6 @@
-//! How a node is let in by Join Information ([`crate::invitation`]): the frames of a join
-//! ([`exchange`]), the member's verdict on a request ([`verdict`]), and why it says no ([`refusal`]).
-//! A verdict is a function of the request and of what the member knows; it changes nothing.
+//! Admission of a node that presents Join Information ([`crate::invitation`]): the join protocol's
+//! frames ([`exchange`]), request validation ([`verdict`]) and rejection reasons ([`refusal`]).
+//! Validation is a pure function of the request and the member's state.
 
 pub mod check;
 pub mod exchange;

@@ -1,13 +1,13 @@
-//! Why a joiner is not let in, told to machines by a code and to people with a hint.
+//! Reasons for rejecting a join, each with a machine-readable code and a hint for the operator.
 
 use peerage_types::address::Address;
 use peerage_types::skew::Off;
 use serde::{Deserialize, Serialize};
 
-/// The weight of a refusal that every member would repeat.
+/// The weight of a rejection that every member would repeat.
 const FINAL: u8 = 9;
 
-/// Why a joiner is not let in. Both sides are as they were before.
+/// The reason why a join was rejected. Neither side has changed its state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Refusal {
     /// The request cannot be decoded, or has a value that no valid request has.
@@ -16,41 +16,40 @@ pub enum Refusal {
     /// The terms are not what the issuer signed, or the proof fails.
     #[error("the Join Information was altered, or its secret is wrong")]
     NotProven,
-    /// The member that was asked belongs to another Data Center, or to none.
+    /// The seed belongs to another cluster, or to none.
     #[error("wrong Data Center: the Join Information is for {wanted}, the node that answered {}", elsewhere(.found.as_deref(), .ended.as_deref()))]
     WrongDataCenter {
-        /// The Data Center's name in the terms of the invitation.
+        /// The cluster name in the invitation.
         wanted: String,
-        /// The name of the member's Data Center; none where the node that answered is standalone.
+        /// The name of the seed's cluster, or `None` if the seed is standalone.
         found: Option<String>,
-        /// How the node that answered came out of the Data Center in the terms, if that was its
-        /// last one: `was removed from North by root on pve-1`. A version before this field does
-        /// not send it.
+        /// How the seed's membership ended, if the invitation's cluster was its last one:
+        /// `was removed from North by root on pve-1`. Older versions do not send this field.
         #[serde(default)]
         ended: Option<String>,
     },
-    /// The issuer is not known as a member here, or is a member no more.
+    /// The issuer is unknown to the seed, or is no longer a member.
     #[error("the Join Information was issued by {issuer}, which {}", if *.removed { "was removed from the Data Center" } else { "is not known as a member here (yet)" })]
     Issuer {
-        /// Its name.
+        /// The issuer's name.
         issuer: String,
-        /// Whether it was once a member.
+        /// Whether the issuer is a former member.
         removed: bool,
     },
-    /// The issuer may let nobody in until it is accepted.
+    /// The issuer cannot admit nodes until it is accepted.
     #[error(
         "the Join Information was issued by {issuer}, which came in beyond the uses of its own invitation and lets nobody in until it is accepted"
     )]
     IssuerUnaccepted {
-        /// Its name.
+        /// The issuer's name.
         issuer: String,
     },
-    /// The member that was asked may let nobody in until it is accepted.
+    /// The seed cannot admit nodes until it is accepted.
     #[error(
         "{member} came in beyond the uses of its own invitation, and lets nobody in until it is accepted"
     )]
     SeedUnaccepted {
-        /// The member that was asked.
+        /// The seed's name.
         member: String,
     },
     /// The invitation has expired.
@@ -62,14 +61,14 @@ pub enum Refusal {
     /// The invitation was revoked.
     #[error("the Join Information was revoked")]
     Revoked,
-    /// The invitation has admitted, or is just admitting, as many nodes as it may.
+    /// The invitation has reached its use limit, counting admissions in progress.
     #[error("the Join Information is used up: it admits {uses}, and did")]
     UsedUp {
-        /// How many nodes the invitation admits.
+        /// The invitation's use limit.
         uses: u32,
     },
-    /// The invitation is strict, so that only its issuer may confirm an admission, and the issuer
-    /// does not answer.
+    /// The invitation is strict, so only its issuer may confirm an admission, and the issuer is
+    /// unreachable.
     #[error("the Join Information is strict, and its issuer {issuer} cannot be asked now")]
     IssuerSilent {
         /// The issuer's name.
@@ -80,32 +79,32 @@ pub enum Refusal {
     NameTaken {
         /// The name.
         name: String,
-        /// The beginning of the holder's id.
+        /// The short ID of the member that has the name.
         holder: String,
     },
-    /// The joiner asks to take the name over from a member that is still there.
+    /// The joiner asked to replace a member that is still online.
     #[error("{name} ({holder}) is not gone: {why}, at {}", .addresses.join(", "))]
     NotGone {
         /// The name.
         name: String,
-        /// The beginning of the holder's id.
+        /// The short ID of the member that has the name.
         holder: String,
-        /// What the member that was asked knows of that member.
+        /// The seed's description of that member's status.
         why: String,
-        /// The addresses at which that member is reached.
+        /// That member's addresses.
         addresses: Vec<String>,
     },
-    /// The joiner asks to take the name over from a member that is away and may soon be back.
+    /// The joiner asked to replace a member that is offline but may return soon.
     #[error("{name} ({holder}) may not be gone: {why}")]
     MaybeGone {
         /// The name.
         name: String,
-        /// The beginning of the holder's id.
+        /// The short ID of the member that has the name.
         holder: String,
-        /// What the member that was asked knows of that member.
+        /// The seed's description of that member's status.
         why: String,
     },
-    /// The invitation is for other names.
+    /// The name does not match the invitation's name pattern.
     #[error("the Join Information admits names like {pattern}, not {name}")]
     NamePattern {
         /// The pattern.
@@ -113,44 +112,44 @@ pub enum Refusal {
         /// The name.
         name: String,
     },
-    /// The text is not a valid name of a node.
+    /// The node name is invalid.
     #[error("{0}")]
     BadName(String),
-    /// The joiner's clock is wrong, or the member's.
+    /// The clocks of the joiner and the seed differ too much.
     #[error("this node's clock is {} that of {member}", Off(*.ahead_ms))]
     ClockOff {
-        /// How far the joiner's is ahead, in milliseconds.
+        /// How far the joiner's clock is ahead, in milliseconds.
         ahead_ms: i64,
-        /// The member that was asked.
+        /// The seed's name.
         member: String,
     },
-    /// The clock of the member that was asked is known to be wrong: it writes nothing until it is
-    /// right, so it admits nobody either.
+    /// The seed's clock is known to be wrong. It rejects writes until that is fixed, so it cannot
+    /// admit nodes.
     #[error("the clock of {member} itself is {} the median of {peers} other nodes, and it admits nobody until it is right", Off(*.ahead_ms))]
     SeedClockOff {
-        /// The member that was asked.
+        /// The seed's name.
         member: String,
         /// How far its clock is ahead of the others', in milliseconds.
         ahead_ms: i64,
         /// How many others were measured.
         peers: usize,
     },
-    /// An agent with the joiner's key is a member already, and is alive.
+    /// A member with the joiner's key is already online (duplicate identity).
     #[error(
         "an agent with the same node.key is {name} already, and is alive {place}: a disk or an image was copied"
     )]
     Copy {
         /// The name of that member.
         name: String,
-        /// Where that member is, worded as a part of a sentence.
+        /// The location of that member, as a sentence fragment.
         place: String,
     },
-    /// The node with the joiner's key was removed from the Data Center.
+    /// The node with the joiner's key was removed from the cluster.
     #[error("this node was removed from the Data Center by {who} on {by}, and its key stays out")]
     Removed {
-        /// The member on which the removal was asked for.
+        /// The member on which the removal was requested.
         by: String,
-        /// Who asked for the removal.
+        /// The user who requested the removal.
         who: String,
     },
     /// The joiner and the member speak different versions of the protocol.
@@ -160,7 +159,7 @@ pub enum Refusal {
     Version {
         /// The version that the joiner speaks.
         joiner: u16,
-        /// The member that was asked.
+        /// The seed's name.
         member: String,
         /// The version that the member speaks.
         found: u16,
@@ -175,49 +174,47 @@ pub enum Refusal {
         /// Why no attempt succeeded.
         cause: String,
     },
-    /// The member that was asked cannot admit the joiner now.
+    /// The seed cannot admit the joiner right now.
     #[error("{0}")]
     Busy(String),
-    /// The member that was asked is of a newer version, and its cause is not known here: what it
-    /// says of it itself.
+    /// A reason from a newer version that this version does not know, as described by the seed.
     #[error("{}", .0.message)]
     Other(Told),
 }
 
-/// What a refusal says to a joiner whose version does not know its cause.
+/// A description sent with every rejection, for joiners whose version does not know the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Told {
-    /// The refusal in words.
+    /// The error message.
     #[serde(rename = "m")]
     message: String,
-    /// What [`Refusal::hint`] says.
+    /// The value of [`Refusal::hint`].
     #[serde(rename = "h")]
     hint: String,
-    /// What [`Refusal::weight`] says.
+    /// The value of [`Refusal::weight`].
     #[serde(rename = "w")]
     weight: u8,
-    /// What [`Refusal::may_pass`] says.
+    /// The value of [`Refusal::may_pass`].
     #[serde(rename = "p")]
     may_pass: bool,
 }
 
 impl Refusal {
-    /// Whether another member may still admit the joiner: the cause lies with the member that was
-    /// asked, or that member judged by its own clock, which may be wrong.
+    /// Whether another member might still admit the joiner, because the cause lies with this seed
+    /// or depends on its clock, which may be wrong.
     pub fn is_of_this_member(&self) -> bool {
         self.weight() < FINAL
     }
 
-    /// How much this refusal tells compared with refusals of other members to the same request. If
-    /// no member admits the joiner, the operator is shown the refusal with the highest weight. A
-    /// refusal that concerns only the asked member weighs less than one that every member would
-    /// repeat.
+    /// Ranks this rejection against those of other seeds. If no seed admits the joiner, the
+    /// operator sees the one with the highest weight. A seed-specific rejection ranks below one
+    /// that every member would repeat.
     pub fn weight(&self) -> u8 {
         match self {
             Self::WrongDataCenter { .. } => 0,
             Self::Busy(_) => 1,
             Self::SeedClockOff { .. } | Self::SeedUnaccepted { .. } => 2,
-            // Another member may have heard already that the issuer was admitted or accepted.
+            // Another member may already know that the issuer was admitted or accepted.
             Self::Issuer { removed: false, .. } | Self::IssuerUnaccepted { .. } => 3,
             Self::IssuerSilent { .. } => 4,
             Self::ClockOff { .. } => 5,
@@ -230,7 +227,7 @@ impl Refusal {
         }
     }
 
-    /// Whether the same request may be granted later, with nobody's help on the joiner's host.
+    /// Whether the same request may succeed later without any action on the joiner's host.
     pub fn may_pass(&self) -> bool {
         match self {
             Self::Busy(_)
@@ -247,7 +244,7 @@ impl Refusal {
         }
     }
 
-    /// A word for programs.
+    /// Returns the machine-readable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Malformed(_) => "malformed",
@@ -276,7 +273,7 @@ impl Refusal {
         }
     }
 
-    /// What the operator can do about it.
+    /// Returns a hint on what the operator can do.
     pub fn hint(&self) -> String {
         match self {
             Self::Malformed(_) | Self::Version { .. } => {
@@ -373,7 +370,7 @@ impl Refusal {
     }
 }
 
-/// The form in which a refusal is sent: its cause as bytes of their own, and what it says in words.
+/// Wire format of a rejection: the separately encoded reason, plus a fallback description.
 pub(super) mod sent {
     use peerage_types::codec;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -410,7 +407,7 @@ pub(super) mod sent {
     }
 }
 
-/// Says which Data Center the node that answered belongs to, if it is not the one in the terms.
+/// Describes which cluster the seed belongs to, if it is not the invitation's.
 fn elsewhere(found: Option<&str>, ended: Option<&str>) -> String {
     match (ended, found) {
         (Some(ended), None) => format!("{ended}, and belongs to none now"),

@@ -1,8 +1,8 @@
-//! A joiner's request, and what the member that was asked decides on it.
+//! The join request and its validation by the seed.
 //!
-//! The verdict is a pure function of the roster, the request and the time. Between [`judge`] and
-//! the admission the shell finds out what this function cannot know: how many admissions other
-//! members have under way, and whether the joiner can be dialled back.
+//! Validation is a pure function of the roster, the request and the time. Between [`judge`] and the
+//! admission, the agent checks what needs I/O: how many admissions other members have in progress,
+//! and whether the joiner can be dialled back.
 
 use std::time::Duration;
 
@@ -19,51 +19,52 @@ use super::refusal::Refusal;
 use crate::invitation::{Invitation, Terms};
 use crate::roster::{ADDRESSES_MAX, NodeName, Roster, Standing};
 
-/// How far a joiner's clock may be from that of the member it asks.
+/// Maximum clock difference between a joiner and the seed.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
-/// How large an encoded request may be.
+/// Maximum size of an encoded request, in bytes.
 pub const REQUEST_BYTES_MAX: usize = 16 * 1024;
 
-/// What ties a proof to one connection: keying material exported from its TLS session (RFC 5705).
+/// Channel binding that ties a proof to one connection: keying material exported from its TLS
+/// session (RFC 5705).
 pub type Binding = [u8; 32];
 
-/// What a joiner asks.
+/// A node's request to join the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct JoinRequest {
     /// The invitation's terms, as they were signed.
     #[serde(with = "serde_bytes")]
     pub terms: Vec<u8>,
-    /// The issuer's signature over them.
+    /// The issuer's signature over the terms.
     #[serde(with = "serde_bytes")]
     pub terms_signature: Vec<u8>,
     /// The proof that the joiner holds the invitation's secret.
     #[serde(with = "serde_bytes")]
     pub proof: Vec<u8>,
-    /// The name that it asks for.
+    /// The requested node name.
     pub name: String,
-    /// The addresses at which it says that it is reached.
+    /// The joiner's advertised addresses.
     #[serde(deserialize_with = "address::known")]
     pub addresses: Vec<Address>,
-    /// Its version of peerage.
+    /// The joiner's peerage version.
     pub version: String,
-    /// The version of the protocol between members that it speaks.
+    /// The joiner's peer protocol version.
     pub wire_version: u16,
-    /// The oldest such version that it still speaks.
+    /// The oldest peer protocol version that the joiner supports.
     #[serde(default)]
     pub wire_version_oldest: u16,
-    /// Its clock, in milliseconds since 1970.
+    /// The joiner's wall clock, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
-    /// Whether it takes the name over from a member that is gone: a host that was installed anew.
+    /// Whether to take over the name of a member that is gone, as after reinstalling a host.
     #[serde(default)]
     pub replace: bool,
-    /// Whether it only wants to know if it would be let in. A member that does not know this field lets it
-    /// in no sooner than it says that it is ready, which it never does.
+    /// Whether this is a dry run. A member that does not know this field is safe too: it admits the
+    /// joiner only after the ready frame, which a dry run never sends.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_looks: bool,
 }
 
-/// What the proof covers.
+/// The data signed by the join proof.
 #[derive(Serialize)]
 struct Proven<'a> {
     invite: InviteId,
@@ -79,7 +80,8 @@ fn proven(terms: &Terms, joiner: NodeId, name: &str, binding: &Binding) -> Vec<u
     codec::encode(&Proven { invite, datacenter, joiner, name, binding })
 }
 
-/// The proof that this joiner holds the invitation, good for one connection and one name only.
+/// Signs a proof that the joiner holds the invitation's secret, valid for one connection and one
+/// name only.
 pub fn prove(
     terms: &Terms,
     key: &Keypair,
@@ -90,42 +92,43 @@ pub fn prove(
     key.sign(Domain::Joining, &proven(terms, joiner, name, binding))
 }
 
-/// A request that [`judge`] found nothing against.
+/// A request that passed [`judge`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct Judged {
     /// The invitation.
     pub terms: Terms,
     /// The name that the joiner gets.
     pub name: NodeName,
-    /// Whether it is a member already; then the invitation need not hold any more.
+    /// Whether the joiner is already a member, in which case the invitation need not be valid any
+    /// more.
     pub already: bool,
-    /// The member whose name the joiner takes over. The shell still has to check that this member
-    /// is gone.
+    /// The member whose name the joiner takes over. The caller must still check that this member is
+    /// gone.
     pub replaces: Option<NodeId>,
 }
 
-/// Who judges: the member that was asked.
+/// The state of the seed that validates a join request.
 #[derive(Debug, Clone)]
 pub struct Judge<'a> {
-    /// Its id.
+    /// The seed's ID.
     pub me: NodeId,
-    /// Its name.
+    /// The seed's name.
     pub name: &'a str,
-    /// Its Data Center.
+    /// The seed's cluster.
     pub datacenter: DataCenterId,
-    /// What it knows of the members.
+    /// The seed's roster.
     pub roster: &'a Roster,
-    /// The version of the protocol between members that it speaks.
+    /// The seed's peer protocol version.
     pub wire_version: u16,
-    /// The oldest such version that it still speaks.
+    /// The oldest peer protocol version that the seed supports.
     pub wire_version_oldest: u16,
-    /// Its clock, in milliseconds since 1970.
+    /// The seed's wall clock, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
-    /// How far this clock is off, where it is known to be wrong.
+    /// The skew of the seed's clock, if it is known to be wrong.
     pub clock_off: Option<ClockOff>,
 }
 
-/// Decides on a request as far as the member that was asked can by itself.
+/// Validates a join request, as far as possible with local state alone.
 ///
 /// # Errors
 /// The [`Refusal`] to send back.
@@ -150,7 +153,7 @@ pub fn judge(
     let proven = proven(terms, joiner, &request.name, binding);
     let checked = terms.invite.verify(Domain::Joining, &proven, &array(&request.proof)?);
     checked.map_err(|_| Refusal::NotProven)?;
-    // The newer of the two knows whether it still speaks as the older one does.
+    // Only the newer side knows whether it still supports the older side's version.
     if request.wire_version < judge.wire_version_oldest
         || judge.wire_version < request.wire_version_oldest
     {
@@ -174,8 +177,8 @@ pub fn judge(
     if u128::from(ahead_ms.unsigned_abs()) > CLOCK_SKEW_MAX.as_millis() {
         return Err(Refusal::ClockOff { ahead_ms, member: judge.name.to_owned() });
     }
-    // A joiner that was admitted and then crashed is let in again, whatever became of its
-    // invitation since.
+    // A joiner that was admitted and then crashed is readmitted, even if its invitation is no
+    // longer valid.
     if let Some(member) = roster.member(&joiner).filter(|m| m.is_current()) {
         let name = member.given_name.parse().map_err(|_| Refusal::NotProven)?;
         return Ok(Judged { terms: terms.clone(), name, already: true, replaces: None });
@@ -196,8 +199,8 @@ fn judge_terms(
 ) -> Result<(NodeName, Option<NodeId>), Refusal> {
     match roster.member(&terms.issuer).map(|m| &m.standing) {
         Some(Standing::Member) => {}
-        // The issuer has left. Invitations that it issued as a member are on record and stay valid.
-        // Any other terms that it signs do not count, or it could let itself in again without a
+        // The issuer has left. The invitations that it issued as a member are recorded and stay
+        // valid. Any other terms that it signs are rejected, or it could readmit itself without a
         // member's token.
         Some(Standing::Left(_)) if is_on_record(terms, roster) => {}
         standing => {
@@ -234,22 +237,22 @@ fn judge_terms(
     }
 }
 
-/// Whether an invitation's pattern matches a name. Case does not count, as between two names.
+/// Whether `name` matches an invitation's pattern. Case-insensitive, like all name comparisons.
 fn admits_name(pattern: &str, name: &str) -> bool {
     WildMatch::new_case_insensitive(pattern).matches(name)
 }
 
-/// Whether the Data Center's own record of an invitation holds these very terms.
+/// Whether the roster's record of the invitation has exactly these terms.
 fn is_on_record(terms: &Terms, roster: &Roster) -> bool {
     roster.invite(&terms.invite).is_some_and(|record| record.terms.as_ref() == Some(terms))
 }
 
-/// Whether a member may let nobody in until it is accepted.
+/// Whether a member must be accepted before it can admit nodes.
 fn is_unaccepted(roster: &Roster, id: &NodeId) -> bool {
     roster.member(id).is_some_and(|member| member.unaccepted.is_some())
 }
 
-/// Checks that an invitation which has admitted so many nodes may admit one more.
+/// Checks that an invitation that has admitted `admitted` nodes may admit one more.
 ///
 /// # Errors
 /// [`Refusal::UsedUp`].
@@ -405,8 +408,7 @@ mod tests {
         assert_eq!((judged.name.as_str(), judged.already), ("pve-2", false));
     }
 
-    /// Only nodes of the very same version could once join, so no node could in the middle of an
-    /// upgrade.
+    /// Nodes must be able to join during a rolling upgrade.
     #[test]
     fn two_versions_go_together_where_the_newer_one_still_speaks_as_the_older_does() {
         for (newest, oldest) in [(2, 1), (4, 3), (9, 0)] {
@@ -464,8 +466,8 @@ mod tests {
         assert_eq!(code(other_name), "not_proven");
     }
 
-    /// A member's clock was two hours ahead. It took the joiner's clock for wrong and the string
-    /// for expired, and told the joiner so.
+    /// A seed whose clock is two hours ahead must not report the joiner's clock as wrong or the
+    /// invitation as expired.
     #[test]
     fn a_member_whose_own_clock_is_wrong_blames_neither_the_joiner_nor_the_string() {
         let mut scene = Scene::new();
@@ -502,8 +504,7 @@ mod tests {
         assert_eq!(scene.judged(3, "pve-3").unwrap_err().code(), "issuer");
     }
 
-    /// A node that left signed a new invitation for itself and joined again without the consent of
-    /// any member.
+    /// A node that left must not be able to rejoin by signing a new invitation for itself.
     #[test]
     fn of_an_issuer_that_left_only_what_is_on_record_holds() {
         let mut scene = Scene::new();
@@ -517,8 +518,8 @@ mod tests {
         assert_eq!(scene.judged(2, "pve-2").unwrap_err().code(), "issuer");
     }
 
-    /// Two nodes came in by an invitation for one use. The later one issues an invitation of its
-    /// own, and is asked to admit a joiner.
+    /// Two nodes join with a single-use invitation. The second then issues its own invitation and
+    /// acts as a seed.
     #[test]
     fn who_came_beyond_the_uses_lets_nobody_in_until_it_is_accepted() {
         let mut scene = Scene::new();

@@ -1,11 +1,11 @@
-//! Why a string is refused, in words for the person who pasted it.
+//! Errors from parsing a join token, worded for the person who pasted it.
 
 use super::PREFIX;
 
 /// Why a string is not Join Information.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// Something else altogether.
+    /// The string is not a token at all.
     #[error(
         "this is not Join Information: it opens with `{PREFIX}`, as `peerage invite` prints it"
     )]
@@ -20,12 +20,12 @@ pub enum TokenError {
         "this Join Information is damaged (a character is missing or altered): copy the whole string again"
     )]
     Damaged,
-    /// Whole, but not what its issuer signed.
+    /// Intact, but the issuer's signature does not match.
     #[error(
         "this Join Information was not signed by the node that it names as its issuer: do not trust where it came from"
     )]
     Forged,
-    /// Not the password that belongs to the string.
+    /// The password does not belong to the token.
     #[error(
         "this is not the password that `peerage invite --no-secret` printed with this Join Information"
     )]

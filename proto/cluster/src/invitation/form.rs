@@ -1,26 +1,25 @@
-//! The opening of a string: its form, and the length of what follows.
+//! The token header: the format and the length of what follows.
 
 use super::TERMS_BYTES_MAX;
 
-/// How many bytes the opening has.
+/// Header length, in bytes.
 pub(super) const OPENING_LEN: usize = 2;
 
-/// How a string is written, and how long its content or its terms are.
+/// A token's format, with the length of its content or terms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
-    /// The terms stand without the names of their fields; `content` is the length of the whole
-    /// content.
+    /// The terms are encoded without field names. `content` is the length of the whole content.
     Short { content: usize },
-    /// The terms stand as they were signed; `terms` is their length.
+    /// The terms are included exactly as signed. `terms` is their length.
     Long { terms: usize },
 }
 
 impl Form {
-    /// The bits of the opening that tell the form, and those of [`Form::Short`].
+    /// Mask of the header's format bits. `SHORT` is their value for [`Form::Short`].
     pub(super) const BITS: u16 = 0xc000;
     pub(super) const SHORT: u16 = 0x8000;
 
-    /// Reads an opening; none where the form is of another version, or the length above its bound.
+    /// Parses a header. Returns `None` if the format is unknown or the length exceeds the limit.
     pub(super) fn of(opening: [u8; OPENING_LEN]) -> Option<Self> {
         let opening = u16::from_be_bytes(opening);
         let length = usize::from(opening & !Self::BITS);
@@ -32,7 +31,7 @@ impl Form {
         }
     }
 
-    /// The opening of this form; none where the length is above its bound.
+    /// Encodes the header. Returns `None` if the length exceeds the limit.
     pub(super) fn opening(self) -> Option<[u8; OPENING_LEN]> {
         let (form, length) = match self {
             Self::Short { content } => (Self::SHORT, content),

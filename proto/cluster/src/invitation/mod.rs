@@ -1,16 +1,16 @@
-//! Join Information: the one string that an operator pastes.
+//! Join Information: the join token that an operator pastes.
 //!
-//! `peerage1-` and base64url (RFC 4648 section 5) of `opening (2 bytes) | content | check (4)`. The
-//! terms in it are signed by the node that issued them, so any member can check them with no
-//! registration. The secret makes an Ed25519 key whose public half stands in the terms: a joiner
-//! proves that it holds that key, and never sends the secret.
+//! The token is `peerage1-` followed by the base64url (RFC 4648 section 5) of
+//! `header (2 bytes) | content | checksum (4)`. Its terms are signed by the issuing node, so any
+//! member can verify them without prior registration. The secret derives an Ed25519 key whose
+//! public half is in the terms: a joiner proves that it holds that key, and never sends the secret.
 //!
-//! The opening is a number, the highest byte first. Its upper two bits tell the form: `10` is the
-//! short one ([`short`]), and the other bits are the length of the content. A string of this form
-//! has at most 300 characters for one seed with one IPv4 address, names of up to 16 bytes and no
-//! pattern, and 60 more for each further such seed. `00` is the long one, `terms (MessagePack) |
-//! signature (64) | secret (16 bytes or none)`, where the bits are the length of the terms; this
-//! version reads it, and writes it where the terms were signed in another spelling than its own.
+//! The header is big-endian, and its top two bits select the format. `10` is the short format
+//! ([`short`]), and the other bits are the content length. Such a token has at most 300 characters
+//! for one seed with one IPv4 address, names of up to 16 bytes and no pattern, plus 60 for each
+//! further such seed. `00` is the long format, `terms (MessagePack) | signature (64) | secret (16
+//! bytes or none)`, and the other bits are the length of the terms. This version reads it, and
+//! writes it if the terms were signed in an encoding other than its own.
 
 mod error;
 mod form;
@@ -35,33 +35,33 @@ pub use self::progress::{Progress, progress};
 pub use self::secret::Secret;
 pub use self::terms::{Invitation, SEEDS_MAX, Seed, TERMS_BYTES_MAX, Terms};
 
-/// The beginning of every string of this version.
+/// Prefix of this version's tokens.
 const PREFIX: &str = "peerage1-";
 
-/// The beginning of the strings of all versions.
+/// Prefix shared by the tokens of all versions.
 const ANY_PREFIX: &str = "peerage";
 
-/// How long the string may be.
+/// Maximum token length, in characters.
 const TOKEN_CHARS_MAX: usize = 8 * 1024;
 
-/// How many bytes the checksum has.
+/// Checksum length, in bytes.
 const CHECK_LEN: usize = 4;
 
-/// The whole string: an invitation, with its secret or without.
+/// A join token: an invitation and, optionally, its secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinInformation {
-    /// The part that a joiner shows to the member that it asks.
+    /// The part that a joiner presents to the seed.
     pub invitation: Invitation,
-    /// The secret that a joiner proves to hold; none where the string was made without it.
+    /// The secret that a joiner proves it holds, or `None` if the token was issued without it.
     pub secret: Option<Secret>,
 }
 
 impl JoinInformation {
-    /// Reads the string. What terminals, editors and mail programs put in does not matter: blanks,
-    /// line breaks, a byte order mark, comment lines.
+    /// Parses a token, ignoring what terminals, editors and mail clients insert: whitespace, line
+    /// breaks, a byte order mark, comment lines.
     ///
     /// # Errors
-    /// [`TokenError`], for any text; never a panic.
+    /// [`TokenError`] if the token is invalid. Never panics.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
         let text = text::one_word(text);
         let Some(encoded) = text.strip_prefix(PREFIX) else {
@@ -125,7 +125,7 @@ impl fmt::Display for JoinInformation {
     }
 }
 
-/// Reads the content of a string in the long form.
+/// Parses the content of a long-format token.
 fn read_long(content: &[u8], terms: usize) -> Result<(Invitation, Option<Secret>), TokenError> {
     let (body, rest) = content.split_at_checked(terms).ok_or(TokenError::Damaged)?;
     let (signature, secret) = rest.split_first_chunk().ok_or(TokenError::Damaged)?;
@@ -136,7 +136,7 @@ fn read_long(content: &[u8], terms: usize) -> Result<(Invitation, Option<Secret>
     Ok((Invitation::verify(body, signature)?, secret))
 }
 
-/// The bytes that the checksum at their end covers; `None` where the checksum does not fit them.
+/// Strips the trailing checksum. Returns `None` if it does not match.
 fn checked(bytes: &[u8]) -> Option<&[u8]> {
     let (content, check) = bytes.split_last_chunk()?;
     (*check == checksum(content)).then_some(content)

@@ -1,5 +1,4 @@
-//! How much of a string a text holds: where the string comes line by line, this tells when all of
-//! it is there.
+//! Detects when a token that is entered line by line is complete.
 
 use data_encoding::BASE64URL_NOPAD;
 use peerage_types::identity::SIGNATURE_LEN;
@@ -9,18 +8,18 @@ use super::form::{Form, OPENING_LEN};
 use super::secret::SECRET_LEN;
 use super::{CHECK_LEN, PREFIX, TOKEN_CHARS_MAX, checked};
 
-/// How much of a string there is, where it comes line by line.
+/// The completeness of a partially entered token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
-    /// All of it, by its length and its checksum.
+    /// Complete, according to its length and checksum.
     Whole,
-    /// A beginning.
+    /// A valid prefix; more input is needed.
     More,
-    /// Neither: no further line makes it Join Information of this version.
+    /// Invalid: no further input can make it a token of this version.
     Wrong,
 }
 
-/// How much of a string of this version a text holds.
+/// Returns whether `text` is a complete token, a prefix of one, or invalid.
 pub fn progress(text: &str) -> Progress {
     let text = text::one_word(text);
     let Some(encoded) = text.strip_prefix(PREFIX) else {
@@ -30,7 +29,7 @@ pub fn progress(text: &str) -> Progress {
     if text.len() > TOKEN_CHARS_MAX || encoded.bytes().any(foreign) {
         return Progress::Wrong;
     }
-    // Four characters are three bytes, of which two tell the length of what follows.
+    // Four characters decode to three bytes, of which the first two are the header.
     let Some(Ok(opening)) = encoded.get(..4).map(|four| BASE64URL_NOPAD.decode(four.as_bytes()))
     else {
         return Progress::More;

@@ -1,4 +1,5 @@
-//! The secret of an invitation: sixteen random bytes, in the string or apart from it as a password.
+//! The secret of an invitation: sixteen random bytes, embedded in the token or passed separately as
+//! a password.
 
 use std::fmt;
 
@@ -9,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use super::TokenError;
 
-/// How many bytes a secret has.
+/// Secret length, in bytes.
 pub(super) const SECRET_LEN: usize = 16;
 
 /// The secret part of an invitation.
@@ -17,26 +18,26 @@ pub(super) const SECRET_LEN: usize = 16;
 pub struct Secret(pub(super) [u8; SECRET_LEN]);
 
 impl Secret {
-    /// The secret of sixteen random bytes.
+    /// Creates a secret from sixteen random bytes.
     pub fn new(random: [u8; SECRET_LEN]) -> Self {
         Self(random)
     }
 
-    /// The key that proves possession.
+    /// Derives the key that proves possession of the secret.
     pub fn key(&self) -> Keypair {
         let seed = Sha256::new().chain_update(b"peerage invite key 1").chain_update(self.0);
         Keypair::from_seed(seed.finalize().into())
     }
 
-    /// The secret as a password, for a string that was made without it: six groups of letters and
-    /// digits.
+    /// Formats the secret as a password (six groups of letters and digits), for a token issued
+    /// without it.
     pub fn password(&self) -> String {
         let text = BASE32_NOPAD.encode(&self.0).to_lowercase();
         let groups: Vec<_> = text.as_bytes().chunks(5).map(String::from_utf8_lossy).collect();
         groups.join("-")
     }
 
-    /// Reads a password; case, blanks and hyphens do not matter.
+    /// Parses a password, ignoring case, whitespace and hyphens.
     ///
     /// # Errors
     /// [`TokenError::Password`].

@@ -1,16 +1,15 @@
-//! The short form of the string: the terms without the names of their fields.
+//! The short token format: the terms without field names.
 //!
-//! The issuer signs, the Data Center records and a joiner shows the binary form of [`Terms`], with
-//! named fields. The string says the same in fewer bytes. Its reader encodes the terms with named
-//! fields again, and the issuer's signature tells whether the two agree. So only the string is in
-//! the short form, and a member of another version sees what it always saw.
+//! The issuer signs, the cluster records and a joiner presents the encoding of [`Terms`] with named
+//! fields. The token carries the same data in fewer bytes. The parser re-encodes the terms with
+//! named fields and verifies the issuer's signature over the result. Only the token uses the short
+//! format, so members of other versions are unaffected.
 //!
-//! `marks | Data Center (16) | its name | issuer (32) | its name | secret (16) or invitation (32) |
-//! issued | for how long | uses? | pattern? | seeds | signature (64)`. The length of a text or a
-//! list stands before it. Lengths and other numbers are written in groups of seven bits, the lowest
-//! first (LEB128). A seed that is the issuer is written as 0. An address is its family and its
-//! bytes, or a mark and a name, and then its port. Where the secret is there, it stands for the
-//! invitation, which is the public half of the key that the secret makes.
+//! Layout: `flags | cluster ID (16) | cluster name | issuer (32) | issuer name | secret (16) or
+//! invitation ID (32) | issued | lifetime | uses? | pattern? | seeds | signature (64)`. Strings and
+//! lists are length-prefixed. Lengths and other numbers are LEB128 varints. A seed that is the
+//! issuer is written as 0. An address is a family tag and its bytes, or a name tag and a name,
+//! followed by the port. If the secret is present, the invitation ID is derived from it.
 
 use std::net::SocketAddr;
 
@@ -20,34 +19,33 @@ use peerage_types::identity::SIGNATURE_LEN;
 
 use crate::invitation::{SEEDS_MAX, Secret, Seed, Terms, TokenError};
 
-/// The marks: which optional parts are there, and whether the invitation is strict.
+/// Flags: which optional parts are present, and whether the invitation is strict.
 const WITH_SECRET: u8 = 0x01;
 const BOUNDED: u8 = 0x02;
 const WITH_PATTERN: u8 = 0x04;
 const STRICT: u8 = 0x08;
 const MARKS: u8 = WITH_SECRET | BOUNDED | WITH_PATTERN | STRICT;
 
-/// The first byte of a seed: the issuer itself, or another member, whose id follows.
+/// Tag of a seed: the issuer itself, or another member whose ID follows.
 const ISSUER: u8 = 0;
 const OTHER: u8 = 1;
 
-/// The first byte of an address: its family, or the mark of a name.
+/// Tag of an address: IPv4, IPv6 or host name.
 const IPV4: u8 = 4;
 const IPV6: u8 = 6;
 const NAME: u8 = 10;
 
-/// What the content of a string says.
+/// The decoded content of a token.
 #[derive(Debug)]
 pub(super) struct Content {
-    /// The terms.
     pub(super) terms: Terms,
-    /// The issuer's signature over their binary form.
+    /// The issuer's signature over the encoded terms.
     pub(super) signature: [u8; SIGNATURE_LEN],
-    /// The secret, where the string holds it.
+    /// The secret, if the token includes it.
     pub(super) secret: Option<Secret>,
 }
 
-/// Writes the terms, the signature over their binary form, and the secret.
+/// Encodes the terms, their signature and the secret.
 pub(super) fn write(
     terms: &Terms,
     signature: &[u8; SIGNATURE_LEN],
@@ -86,10 +84,10 @@ pub(super) fn write(
     out
 }
 
-/// Reads what [`write`] wrote.
+/// Decodes the output of [`write`].
 ///
 /// # Errors
-/// [`TokenError::Damaged`], or [`TokenError::Version`] for what this version does not know.
+/// [`TokenError::Damaged`], or [`TokenError::Version`] for an unknown flag or tag.
 pub(super) fn read(bytes: &[u8]) -> Result<Content, TokenError> {
     let mut from = Reader(bytes);
     let [marks] = from.array()?;
@@ -168,7 +166,7 @@ fn write_address(out: &mut Vec<u8>, address: &Address) {
     out.extend(address.port().to_be_bytes());
 }
 
-/// What is left to be read.
+/// A cursor over the remaining input.
 struct Reader<'a>(&'a [u8]);
 
 impl Reader<'_> {
@@ -203,7 +201,7 @@ impl Reader<'_> {
             [OTHER] => NodeId(self.array()?),
             _ => return Err(TokenError::Version),
         };
-        // Each address takes bytes that are there, so a false count cannot make this allocate more.
+        // Each address consumes input, so a forged count cannot cause a large allocation.
         let addresses = (0..self.number()?).map(|_| self.address()).collect::<Result<_, _>>()?;
         Ok(Seed { node, addresses })
     }

@@ -1,4 +1,4 @@
-//! The terms of an invitation, and the issuer's signature under them.
+//! The terms of an invitation, signed by its issuer.
 
 use std::sync::Arc;
 
@@ -10,66 +10,66 @@ use serde::{Deserialize, Serialize};
 
 use super::TokenError;
 
-/// How long the encoded terms may be, and the content of a string in the short form.
+/// Maximum size in bytes of the encoded terms, and of a short-format token's content.
 pub const TERMS_BYTES_MAX: usize = 4 * 1024;
 
-/// How many seeds an invitation names.
+/// Maximum number of seeds in an invitation.
 pub const SEEDS_MAX: usize = 5;
 
-/// A member that a joiner may ask to be let in.
+/// A member that a joiner may contact to join.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seed {
-    /// Its key: whoever answers at the addresses must hold it.
+    /// The seed's public key, which the node at these addresses must prove it holds.
     pub node: NodeId,
-    /// Where it was reached when the invitation was made.
+    /// The seed's addresses when the invitation was issued.
     #[serde(deserialize_with = "address::known")]
     pub addresses: Vec<Address>,
 }
 
-/// What an invitation promises, and to whom.
+/// The signed content of an invitation: the cluster, the seeds and the limits on its use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
-    /// The Data Center.
+    /// The cluster ID.
     pub datacenter: DataCenterId,
-    /// Its name when the invitation was made.
+    /// The cluster name when the invitation was issued.
     pub datacenter_name: String,
-    /// The member that made it.
+    /// The member that issued the invitation.
     pub issuer: NodeId,
-    /// The name of that member.
+    /// The issuer's name.
     pub issuer_name: String,
-    /// The invitation: the public half of the key that its secret makes.
+    /// The invitation ID: the public half of the key derived from its secret.
     pub invite: InviteId,
-    /// The members that a joiner may ask.
+    /// The members that a joiner may contact.
     pub seeds: Vec<Seed>,
-    /// From when it holds, in milliseconds since 1970.
+    /// Start of validity, in milliseconds since the Unix epoch.
     pub issued_ms: u64,
-    /// Until when it holds, in milliseconds since 1970.
+    /// Expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: u64,
-    /// How many nodes it admits; none for any number.
+    /// Maximum number of nodes admitted, or `None` for unlimited.
     #[serde(default)]
     pub uses: Option<u32>,
-    /// A pattern with `*` and `?` that the name of an admitted node matches.
+    /// A pattern with `*` and `?` that the joiner's name must match.
     #[serde(default)]
     pub node_name: Option<String>,
-    /// Whether a member must have the issuer's answer before it admits a node by the invitation.
+    /// Whether the issuer must confirm each admission.
     #[serde(default)]
     pub strict: bool,
 }
 
 impl Terms {
-    /// Whether their binary form is within [`TERMS_BYTES_MAX`]: no node reads longer ones.
+    /// Whether the encoded terms fit in [`TERMS_BYTES_MAX`]. No node accepts longer ones.
     pub fn fit(&self) -> bool {
         codec::encode(self).len() <= TERMS_BYTES_MAX
     }
 
-    /// Whether `member` asks the other members before it admits a node by these terms. It asks right
-    /// before each admission, so it lets nodes in by these terms one by one.
+    /// Whether `member` must query the other members before admitting a node under these terms. It
+    /// does so right before each admission, so such admissions are serialized.
     pub fn needs_asking(&self, member: NodeId) -> bool {
         self.uses.is_some() || (self.strict && self.issuer != member)
     }
 }
 
-/// Terms with their issuer's signature: what the joiner shows, without the secret.
+/// Terms with their issuer's signature: what the joiner presents, without the secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Invitation {
     pub(super) terms: Terms,
@@ -78,7 +78,7 @@ pub struct Invitation {
 }
 
 impl Invitation {
-    /// Signs terms as their issuer, whose key must be given.
+    /// Signs `terms` with their issuer's key.
     pub fn issue(terms: Terms, issuer: &Keypair) -> Self {
         debug_assert_eq!(terms.issuer, issuer.node_id());
         let body = codec::encode(&terms);
@@ -86,11 +86,11 @@ impl Invitation {
         Self { terms, body: body.into(), signature }
     }
 
-    /// Reads terms and checks that their issuer signed them.
+    /// Decodes terms and verifies their issuer's signature.
     ///
     /// # Errors
-    /// [`TokenError::Damaged`] where they do not read, [`TokenError::Forged`] where the signature
-    /// is another's.
+    /// [`TokenError::Damaged`] if they are malformed, [`TokenError::Forged`] if the signature does
+    /// not match.
     pub fn verify(body: &[u8], signature: &[u8; SIGNATURE_LEN]) -> Result<Self, TokenError> {
         let terms: Terms = codec::decode(body, TERMS_BYTES_MAX).map_err(|error| match error {
             DecodeError::Unknown(_) => TokenError::Version,

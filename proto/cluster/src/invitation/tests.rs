@@ -1,5 +1,5 @@
-//! The string is read back in every form, and a damaged or forged string, or one of another
-//! version, is told apart.
+//! Tests that tokens round-trip in every format, and that damaged, forged and other-version tokens
+//! give distinct errors.
 
 use peerage_types::address::Address;
 use peerage_types::id::{DataCenterId, NodeId};
@@ -138,8 +138,7 @@ fn strings_of_the_long_form_are_still_read() {
     }
 }
 
-/// A newer version adds a field to the terms, and its issuers sign a field that this version does
-/// not know.
+/// A newer issuer signs terms with a field that this version does not know.
 #[test]
 fn terms_in_another_spelling_keep_it() {
     #[derive(Serialize)]
@@ -181,8 +180,7 @@ fn a_name_in_a_string_takes_its_letters_and_one_byte_more() {
     assert_eq!(bytes(&text).len(), bytes(&sample().to_string()).len() + instead_of_ipv4);
 }
 
-/// The terms name as many seeds as there may be, each with as many of the longest host names as it
-/// may have.
+/// Uses the maximum number of seeds, each with the maximum number of the longest host names.
 #[test]
 fn terms_with_many_long_names_do_not_fit_and_those_of_one_seed_do() {
     let JoinInformation { invitation, .. } = sample();
@@ -212,7 +210,7 @@ fn a_name_that_is_none_is_damage() {
     assert_eq!(JoinInformation::parse(&text).unwrap_err(), TokenError::Damaged);
 }
 
-/// Somebody who does not have the issuer's key put this string together.
+/// The token is assembled without the issuer's key.
 #[test]
 fn terms_that_nobody_signed_are_forged_in_the_short_form_too() {
     let JoinInformation { invitation, secret } = sample();
@@ -251,7 +249,7 @@ fn name() -> impl Strategy<Value = String> {
     prop_oneof!["[ -~]{1,16}", "[a-z0-9-]{16}", "[äöüß]{1,8}", "[一-三]{1,5}"]
 }
 
-/// Terms without seeds, as they are made until the year 2109.
+/// Generates terms without seeds, issued before the year 2109.
 fn terms() -> impl Strategy<Value = Terms> {
     let times = (0..1_u64 << 42, 0..1_u64 << 42);
     let what = (name(), name(), any::<Option<u32>>(), any::<bool>());

@@ -1,63 +1,62 @@
-//! Finds out whether a peer answers on its connection. QUIC confirms within milliseconds what
-//! arrives. So a connection on which something was sent and nothing was confirmed for a while is in
-//! doubt, long before QUIC itself would give it up, and even if the path fails in one direction
-//! only.
+//! ACK timeout: detects an unresponsive peer. QUIC acknowledges packets within milliseconds, so a
+//! connection whose sent data stays unacknowledged becomes suspect long before QUIC's own timeout,
+//! even if the path fails in one direction only.
 
 use std::time::Duration;
 
-/// Into how many steps the time for an answer is divided; the caller looks once in each.
+/// Number of steps into which the ACK timeout is divided. The caller polls once per step.
 const STEPS: u32 = 4;
 
-/// What was counted on a connection since it began.
+/// Cumulative counters of a connection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// How often something was handed to the connection.
+    /// Number of times that data was queued on the connection.
     pub handed_over: u64,
-    /// How many frames were sent that the peer confirms if they arrive.
+    /// Number of ack-eliciting frames sent.
     pub questions: u64,
-    /// How often the peer confirmed something.
+    /// Number of ACKs received.
     pub answers: u64,
 }
 
-/// What a step of a [`Look`] found.
+/// The outcome of one step of a [`Look`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Finding {
-    /// An answer came in this step; the look goes on.
+    /// An ACK arrived in this step. The check continues.
     Answer,
     /// Nothing is decided yet.
     Open,
-    /// All was answered, or nothing asks for an answer: the look is over.
+    /// Everything was acknowledged, or nothing needs an ACK. The check is over.
     Done,
-    /// No answer came in time: the connection is in doubt.
+    /// No ACK arrived in time. The connection is suspect.
     Silent,
 }
 
-/// A look for answers, from the moment when something is sent until it is answered.
+/// Tracks a connection from the moment that data is sent until it is acknowledged.
 #[derive(Debug)]
 pub struct Look {
     counts: Counts,
-    /// When the present step began.
+    /// Start of the current step.
     begun: Duration,
-    /// Since when nothing was answered though something was asked.
+    /// Since when ack-eliciting data has been unacknowledged.
     unanswered: Option<Duration>,
-    /// Whether an answer came after the last thing that was handed over.
+    /// Whether an ACK arrived after data was last queued.
     is_answered: bool,
-    /// For how many steps nothing happened.
+    /// Number of consecutive steps without activity.
     quiet: u32,
 }
 
 impl Look {
-    /// A look that begins now.
+    /// Starts a check at `now`.
     pub fn new(counts: Counts, now: Duration) -> Self {
         Self { counts, begun: now, unanswered: None, is_answered: false, quiet: 0 }
     }
 
-    /// How long one step is, where an answer may take so long.
+    /// Returns the step length for the given ACK timeout.
     pub fn step(patience: Duration) -> Duration {
         patience / STEPS
     }
 
-    /// A step of this patience has ended, with these counts.
+    /// Evaluates the counters at the end of a step.
     pub fn after_step(&mut self, counts: Counts, patience: Duration, now: Duration) -> Finding {
         let step = Self::step(patience);
         let before = std::mem::replace(&mut self.counts, counts);
@@ -69,7 +68,7 @@ impl Look {
             return Finding::Answer;
         }
         if now.saturating_sub(begun) > step * 2 {
-            // This host stood still, so answers that came meanwhile may not have been read yet.
+            // This host stalled, so ACKs that arrived meanwhile may not have been processed yet.
             (self.unanswered, self.is_answered) = (None, false);
         } else if counts.questions != before.questions {
             self.unanswered.get_or_insert(begun + step);
@@ -90,7 +89,8 @@ mod tests {
     use super::Finding::{Answer, Done, Open, Silent};
     use super::*;
 
-    /// What is found in steps that end at these milliseconds, with so many questions and answers.
+    /// Returns the outcome of each step, given as (end in milliseconds, ack-eliciting frames,
+    /// ACKs).
     fn findings(steps: &[(u64, u64, u64)]) -> Vec<Finding> {
         let mut look = Look::new(Counts::default(), Duration::ZERO);
         let step = |&(ms, questions, answers): &(u64, u64, u64)| {

@@ -1,8 +1,8 @@
-//! The decisions of the mesh about its connections. `overlay` says with whom a node keeps one; this
-//! module says when a node is dialled and where, which of two connections counts, how long an answer
-//! may take, and when a connection moves to another path.
+//! Connection policy of the mesh. `overlay` chooses the peers; this module decides when and where
+//! to dial, which of two connections wins, how long to wait for an ACK, and when to migrate to
+//! another path.
 //!
-//! Times are on a monotonic clock of the caller, and draws are random numbers from 0 to 1.
+//! Times are on the caller's monotonic clock. `draw` parameters are random numbers from 0 to 1.
 
 mod look;
 mod path;

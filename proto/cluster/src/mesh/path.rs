@@ -1,5 +1,4 @@
-//! The path that a connection is on: straight to an address of the peer, or through a member that
-//! passes its packets on.
+//! The network path of a connection: direct, or relayed through another member.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -11,12 +10,12 @@ use peerage_types::id::NodeId;
 pub enum Path {
     /// At this address.
     Direct(SocketAddr),
-    /// Through another member, which reads nothing of what it carries.
+    /// Relayed by another member, which cannot read the traffic.
     Through(NodeId),
 }
 
 impl Path {
-    /// The address, where it is a direct path.
+    /// Returns the address of a direct path.
     pub fn address(&self) -> Option<SocketAddr> {
         match self {
             Self::Direct(address) => Some(*address),
@@ -24,7 +23,7 @@ impl Path {
         }
     }
 
-    /// The member in between, where there is one.
+    /// Returns the relaying member, if any.
     pub fn between(&self) -> Option<NodeId> {
         match self {
             Self::Direct(_) => None,
@@ -32,13 +31,13 @@ impl Path {
         }
     }
 
-    /// Whether nobody else is on the path.
+    /// Whether the path has no relay.
     pub fn is_direct(&self) -> bool {
         matches!(self, Self::Direct(_))
     }
 }
 
-/// Shows the path by itself; the alternate form shows it as part of a sentence.
+/// The alternate form (`{:#}`) is for use within a sentence.
 impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

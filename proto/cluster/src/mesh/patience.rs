@@ -1,27 +1,26 @@
-//! How long an answer may take. This time grows with the round trip. When doubts turn out to be
-//! unfounded, because hosts are overloaded or packets get lost, all further answers get more time,
-//! as in Lifeguard for a failure detector (Dadgar, Phillips, Currey: "Lifeguard: Local Health
-//! Awareness for More Accurate Failure Detection", 2018).
+//! Adaptive ACK timeout. It grows with the round-trip time, and after false suspicions caused by
+//! overloaded hosts or packet loss, as in Lifeguard (Dadgar, Phillips, Currey: "Lifeguard: Local
+//! Health Awareness for More Accurate Failure Detection", 2018).
 
 use std::time::Duration;
 
-/// How long an answer may take on a short path, while this host and its peers keep up.
+/// ACK timeout on a short path between healthy hosts.
 const PATIENCE_MIN: Duration = Duration::from_millis(600);
 
-/// The longest time to which unfounded doubts extend it.
+/// Upper limit to which false suspicions extend the timeout.
 const PATIENCE_MAX: Duration = Duration::from_secs(5);
 
-/// How many round trips an answer may always take.
+/// Minimum timeout, as a multiple of the round-trip time.
 const ROUND_TRIPS: u32 = 4;
 
-/// The longest time before detours join a dial, if another member is known to hear the node or if a
-/// path was lost. It is well within the time for a rescue.
+/// Maximum head start of direct addresses over relays, if another member is known to reach the node
+/// or a path was lost. Well within the time allowed for a failover.
 const DETOURS_AFTER_MAX: Duration = Duration::from_millis(1500);
 
-/// How few dials of each kind a host makes at once while it is very late.
+/// Number of concurrent dials of each kind on a heavily overloaded host.
 const AT_ONCE_WHEN_LATE: usize = 2;
 
-/// How long an answer may take, learnt from doubts that were unfounded.
+/// An ACK timeout that adapts to false suspicions.
 #[derive(Debug, Clone, Copy)]
 pub struct Patience(Duration);
 
@@ -32,31 +31,34 @@ impl Default for Patience {
 }
 
 impl Patience {
-    /// How long an answer over this round trip may take, at a host that is late by this factor.
+    /// Returns the timeout for the given round-trip time, scaled by the local overload factor
+    /// `lateness`.
     pub fn with(&self, rtt: Duration, lateness: u32) -> Duration {
         (self.0 * lateness).min(PATIENCE_MAX).max(rtt * ROUND_TRIPS)
     }
 
-    /// How long addresses have to answer before detours join in: longer where hosts are slow.
+    /// Returns the head start of direct addresses before relays are tried. Longer if hosts are
+    /// slow.
     pub fn before_detours(&self, lateness: u32) -> Duration {
         (self.with(Duration::ZERO, lateness) / 2).min(DETOURS_AFTER_MAX)
     }
 
-    /// A doubt was unfounded.
+    /// Increases the timeout after a false suspicion.
     pub fn widen(&mut self) {
         self.0 = (self.0 * 3 / 2).min(PATIENCE_MAX);
     }
 
-    /// An answer came in time.
+    /// Decreases the timeout after a timely ACK.
     pub fn narrow(&mut self) {
         self.0 = (self.0 - self.0 / 64).max(PATIENCE_MIN);
     }
 }
 
-/// How many of `places` one dial takes at a host that is late by this factor: one while the host
-/// keeps up. Otherwise many handshakes would share the CPU, and none would be done within its time.
+/// Returns how many of the `places` permits one dial takes, given the local overload factor: one on
+/// a healthy host, more on an overloaded one. Otherwise many handshakes would share the CPU and all
+/// time out.
 pub fn places_of_a_dial(places: usize, lateness: u32) -> u32 {
-    // A quarter of the places is left for dials that have given back all places but one.
+    // A quarter of the permits is left for dials that have released all but one of theirs.
     let most = u32::try_from(places * 3 / 4 / AT_ONCE_WHEN_LATE).unwrap_or(1).max(1);
     lateness.saturating_pow(2).min(most)
 }

@@ -1,56 +1,56 @@
-//! Which of two connections with one node counts.
+//! Tie-breaking between two connections to the same node.
 
 use std::cmp::Ordering;
 use std::time::Duration;
 
 use peerage_types::id::NodeId;
 
-/// How long all addresses of a node together are tried.
+/// Timeout for a dial, across all addresses of a node.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Two dials are simultaneous if the second ends this soon after the first.
+/// Two dials count as simultaneous if they complete within this interval.
 const SIMULTANEOUS: Duration = DIAL_TIMEOUT;
 
-/// What decides between two connections with one node; both ends know the same of it.
+/// The properties that decide between two connections to one node. Both ends know all of them.
 #[derive(Debug, Clone, Copy)]
 pub struct Standing {
-    /// The start of the peer to which the connection leads.
+    /// The peer's boot ID.
     pub boot: u64,
     /// The node that dialled.
     pub dialler: NodeId,
-    /// Whether the path is direct, without a member in between.
+    /// Whether the path has no relay.
     pub is_direct: bool,
-    /// The name of the connection, which both ends derive.
+    /// The connection ID, which both ends derive.
     pub name: u64,
-    /// The connection that the dialler held, and gave up for this one.
+    /// The ID of the connection that the dialler replaced with this one.
     pub supersedes: Option<u64>,
 }
 
-/// How a new connection relates to the one that is there.
+/// How a new connection compares with the existing one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Precedence {
-    /// The peer restarted: the old connection leads nowhere.
+    /// The peer restarted, so the old connection is dead.
     Restart,
-    /// The new one counts; the old one ends soon.
+    /// The new connection wins; the old one is closed soon.
     Better,
-    /// The old one counts; the new one ends soon.
+    /// The old connection wins; the new one is closed soon.
     Worse,
-    /// The new one is of an earlier start of the peer.
+    /// The new connection is from an earlier boot of the peer.
     Stale,
 }
 
 impl Precedence {
-    /// Whether the new connection takes the place of the old one.
+    /// Whether the new connection replaces the old one.
     pub fn new_counts(self) -> bool {
         matches!(self, Self::Restart | Self::Better)
     }
 }
 
-/// Decides which of two connections counts. Both sides must come to the same answer from what both
-/// know. A connection that was made in place of the other counts: its dialler knew the other one,
-/// and found it broken or on a worse path. Of two dials that did not know of each other, the direct
-/// one counts, or else the one by the lower key. If a dial comes long after the first, its dialler
-/// has lost the first connection, so the new one counts, whoever dialled.
+/// Decides which of two connections wins. Both ends must reach the same result from shared facts.
+///
+/// A connection that supersedes the other wins, because its dialler found the other broken or on a
+/// worse path. Of two simultaneous dials the direct one wins, then the one from the lower key. A
+/// much later dial always wins, because its dialler has lost the first connection.
 pub(super) fn precedence(old: Standing, new: Standing, age: Duration) -> Precedence {
     match new.boot.cmp(&old.boot) {
         Ordering::Greater => return Precedence::Restart,
@@ -93,9 +93,9 @@ mod tests {
         assert_eq!(precedence(by(LOW, 1), by(HIGH, 1), SOON), Precedence::Worse);
         // The same dialler again: it lost the first.
         assert_eq!(precedence(by(LOW, 1), by(LOW, 1), SOON), Precedence::Better);
-        // Long after: the higher key lost the connection that we still hold.
+        // Much later: the node with the higher key lost the connection that we still hold.
         assert_eq!(precedence(by(LOW, 1), by(HIGH, 1), SIMULTANEOUS), Precedence::Better);
-        // A later start replaces, an earlier one does not, whoever dialled.
+        // A later boot wins and an earlier one loses, regardless of the dialler.
         assert_eq!(precedence(by(LOW, 1), by(HIGH, 2), SOON), Precedence::Restart);
         assert_eq!(precedence(by(LOW, 2), by(LOW, 1), SIMULTANEOUS), Precedence::Stale);
     }
@@ -108,7 +108,7 @@ mod tests {
             assert_eq!(precedence(first, moved, age), Precedence::Better);
             assert_eq!(precedence(moved, first, age), Precedence::Worse);
         }
-        // A detour counts too: the node that made it found the direct path broken.
+        // A relayed connection wins too: its dialler found the direct path broken.
         let detour = Standing { is_direct: false, ..moved };
         assert_eq!(precedence(first, detour, SOON), Precedence::Better);
     }

@@ -1,5 +1,4 @@
-//! What a node knows about reaching each other node: where it is, whether it is being dialled, and
-//! how long it rests after dials that failed.
+//! Per-node dial state: known addresses, dials in progress, and the backoff after failed dials.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,20 +15,19 @@ use super::tending::{Condition, Want, want};
 use super::unmet::Unmet;
 use super::whereabouts::{Places, Whereabouts};
 
-/// The rest after a first failure.
+/// Backoff after the first failed dial.
 pub const BACKOFF_MIN: Duration = Duration::from_millis(100);
 
-/// The longest rest: a node that comes back is dialled within a few seconds.
+/// Maximum backoff, so that a returning node is dialled within a few seconds.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// How long a node rests after dials that failed.
 const REST: Backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
 
-/// After so long on a path, its connections no longer count as unsteady.
+/// Time on one path after which a connection no longer counts as flapping.
 const STEADY: Duration = Duration::from_secs(60);
 
-/// The routes to all nodes. A dial that finds no address removes the route of its node again, so
-/// nearly all routes are of nodes that the roster has or had.
+/// The dial state of all nodes. A dial that finds no address removes its entry, so nearly all
+/// entries are for current or former members.
 #[derive(Debug, Default)]
 pub struct Routes {
     routes: BTreeMap<NodeId, Route>,
@@ -39,28 +37,29 @@ pub struct Routes {
 #[derive(Debug, Default)]
 struct Route {
     whereabouts: Whereabouts,
-    /// The member that lately heard the node while the node did not answer here.
+    /// The member that recently reached the node while this node could not.
     heard_through: Option<NodeId>,
     failures: u32,
     rests_until: Duration,
-    /// Whether the dial that failed was made only to carry packets of other nodes.
+    /// Whether the failed dial was made only to relay packets for other nodes.
     rests_for_carrying: bool,
-    /// While a dial of a node that was never met is under way: whether news of the node began it.
+    /// Set while dialling a node that was never reached: whether gossip about the node triggered
+    /// the dial.
     unmet_dial: Option<bool>,
-    /// Whether the node became known to be back after the last dial began.
+    /// Whether the node was reported back online after the last dial began.
     came_back: bool,
-    /// Whether the last dial repeats one that failed.
+    /// Whether the last dial is the retry of a failed one.
     is_repeat: bool,
-    /// How often in a row a path was lost soon after the connection had moved to it.
+    /// Number of consecutive times that a path failed soon after migrating to it.
     falls: u32,
 }
 
-/// Why a node is not dialled now, and for how long from now.
+/// Why a node cannot be dialled now, with the remaining delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Held {
-    /// The last dial failed a moment ago.
+    /// Backing off after a failed dial.
     Resting(Duration),
-    /// The node was never reached, and too many such nodes were dialled in vain lately.
+    /// The node was never reached, and too many dials to such nodes failed recently.
     Unmet(Duration),
 }
 
@@ -69,29 +68,29 @@ pub enum Held {
 pub enum Failure {
     /// The roster has no address of the node.
     NoAddress,
-    /// Little was sent: the node refused, or its name leads nowhere.
+    /// The dial failed after little traffic: the node refused, or its name did not resolve.
     Cheap,
     /// The node was not reached.
     Unreached,
 }
 
-/// The connection that counts when another one arrives.
+/// The existing connection, when another one arrives.
 #[derive(Debug, Clone, Copy)]
 pub struct Present {
-    /// What decides between the two.
+    /// The properties that decide between the two connections.
     pub standing: Standing,
-    /// For how long it has been there.
+    /// The age of the connection.
     pub age: Duration,
-    /// Whether the peer does not answer on it.
+    /// Whether the connection is suspect because the peer does not respond.
     pub is_doubted: bool,
 }
 
 impl Routes {
-    /// Begins a dial of a node that is neither connected nor being dialled. With `on_news`, the node
-    /// is known to be there, and its rest ends.
+    /// Begins a dial to a node that is neither connected nor being dialled. With `on_news`, the
+    /// node is known to be up and its backoff is reset.
     ///
     /// # Errors
-    /// [`Held`]; no dial may begin.
+    /// [`Held`] if the dial must wait.
     pub fn begin_dial(&mut self, id: NodeId, on_news: bool, now: Duration) -> Result<(), Held> {
         let route = self.routes.entry(id).or_default();
         if !on_news && !route.rests_for_carrying && route.rests_until > now {
@@ -109,7 +108,7 @@ impl Routes {
         Ok(())
     }
 
-    /// The dial has failed, and the node rests.
+    /// Records a failed dial and starts the backoff.
     pub fn dial_failed(&mut self, id: NodeId, failure: Failure, now: Duration, draw: f64) {
         let Some(route) = self.routes.get_mut(&id) else { return };
         if let Some(on_news) = route.unmet_dial.take().filter(|_| failure != Failure::Unreached) {
@@ -122,21 +121,22 @@ impl Routes {
         }
     }
 
-    /// The dial that has [failed](Self::dial_failed) was made only to carry packets, and tried no detours.
-    /// So its rest does not hold back [`Self::begin_dial`]; it shows in [`Self::rests`].
+    /// Marks the [failed](Self::dial_failed) dial as made only for relaying. It tried no relays
+    /// itself, so its backoff does not block [`Self::begin_dial`], though [`Self::rests`] reports
+    /// it.
     pub fn failed_to_carry(&mut self, id: NodeId) {
         self.routes.entry(id).and_modify(|route| route.rests_for_carrying = true);
     }
 
-    /// Whether the node rests after a dial of any kind.
+    /// Whether the node is in backoff after a dial of any kind.
     pub fn rests(&self, id: NodeId, now: Duration) -> bool {
         self.routes.get(&id).is_some_and(|route| route.rests_until > now)
     }
 
-    /// A dial has [failed](Self::dial_failed) to reach a node. If the node came back during that dial,
-    /// the failure says nothing of it: most of the dial's packets were sent while it was away. This then
-    /// begins another dial, and answers `true`. That dial is never repeated, so nobody waits without end
-    /// for a node that is said to come back again and again.
+    /// Begins another dial and returns `true` if the node came back during the dial that just
+    /// [failed](Self::dial_failed). That failure means nothing, because most of its packets were
+    /// sent while the node was down. The retry is never repeated, so a flapping node cannot keep
+    /// callers waiting forever.
     pub fn dials_again(&mut self, id: NodeId, now: Duration) -> bool {
         let is_due = self.routes.get(&id).is_some_and(|route| route.came_back && !route.is_repeat);
         let is_begun = is_due && self.begin_dial(id, true, now).is_ok();
@@ -144,8 +144,8 @@ impl Routes {
         is_begun
     }
 
-    /// A connection has passed its hello, whoever dialled; a dial that is under way is over. Tells
-    /// how the connection relates to the present one, if there is one.
+    /// Records a connection that completed its hello, in either direction, and ends any dial in
+    /// progress. Returns its precedence over the existing connection, if there is one.
     pub fn install(
         &mut self,
         id: NodeId,
@@ -169,8 +169,8 @@ impl Routes {
         Some(precedence)
     }
 
-    /// Notes the addresses in a node's hello, and the path of the connection. `known` turns
-    /// addresses into the IP addresses at which the node may be reached now.
+    /// Records the addresses in a node's hello and the connection's path. `known` resolves
+    /// addresses to their current IP addresses.
     pub fn hear(
         &mut self,
         id: NodeId,
@@ -182,21 +182,21 @@ impl Routes {
         self.routes.entry(id).or_default().whereabouts.hear(told, roster, path, dialled, known);
     }
 
-    /// The node is known to be back: it rests no longer.
+    /// Resets the backoff of a node that is known to be back.
     pub fn forgive(&mut self, id: NodeId) {
         if let Some(route) = self.routes.get_mut(&id) {
             (route.failures, route.rests_until, route.came_back) = (0, Duration::ZERO, true);
         }
     }
 
-    /// Another member, `through`, heard the node while the node did not answer here.
+    /// Records that the member `through` reached the node while this node could not.
     pub fn heard_through(&mut self, id: NodeId, through: NodeId) {
         if let Some(route) = self.routes.get_mut(&id) {
             route.heard_through = Some(through);
         }
     }
 
-    /// Whether another member is known to hear the node.
+    /// Whether another member is known to reach the node.
     pub fn is_heard_elsewhere(&self, id: NodeId) -> bool {
         self.routes.get(&id).is_some_and(|route| route.heard_through.is_some())
     }
@@ -206,12 +206,12 @@ impl Routes {
         self.routes.get(&id).is_some_and(|route| route.failures > 0)
     }
 
-    /// How often in a row a path to the node was lost soon after the connection had moved to it.
+    /// Returns how many consecutive times a path to the node failed soon after migrating to it.
     pub fn falls(&self, id: NodeId) -> u32 {
         self.routes.get(&id).map_or(0, |route| route.falls)
     }
 
-    /// The addresses of a node, best first.
+    /// Returns the addresses of a node, best first.
     pub fn addresses(&self, id: NodeId, roster: Places) -> Vec<Address> {
         match self.routes.get(&id) {
             Some(route) => route.whereabouts.addresses(roster),
@@ -219,8 +219,8 @@ impl Routes {
         }
     }
 
-    /// The order in which detours to a node through these members are tried: the member that lately
-    /// heard the node comes first, and the others at random.
+    /// Orders relay candidates for a node: the member that recently reached it first, the rest at
+    /// random.
     pub fn detours(&self, id: NodeId, mut through: Vec<NodeId>, rng: &mut impl Rng) -> Vec<NodeId> {
         let heard_through = self.routes.get(&id).and_then(|route| route.heard_through);
         through.retain(|member| *member != id);
@@ -229,7 +229,8 @@ impl Routes {
         through
     }
 
-    /// What the path of the connection with a node needs. `known` is as for [`Self::hear`].
+    /// Returns the path change that the connection to a node needs. `known` is as for
+    /// [`Self::hear`].
     pub fn want(
         &self,
         id: NodeId,

@@ -1,5 +1,4 @@
-//! When a connection moves: away from a path that does not answer, and back to the best path that
-//! does.
+//! Path selection: failover from an unresponsive path, and upgrade to the best working one.
 
 use std::net::SocketAddr;
 use std::slice;
@@ -12,56 +11,55 @@ use peerage_types::id::NodeId;
 use super::path::Path;
 use super::whereabouts::{Places, Whereabouts, better_than};
 
-/// The waits between two attempts at a peer that does not answer.
+/// Backoff between failover attempts to an unresponsive peer.
 const BETWEEN_RESCUES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
 
-/// The first wait before a better path is tried.
+/// Initial delay before a path upgrade is attempted.
 const BETTERMENT_WAIT: Duration = Duration::from_secs(1);
 
-/// The longest wait before a better or a wider path is tried.
+/// Maximum delay before trying a better path or one with a larger MTU.
 pub const BETTERMENT_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The longest wait before addresses are tried at which the peer was never reached. Many hosts have
-/// addresses that lead nowhere from here.
+/// Maximum delay before trying addresses at which the peer was never reached. Many hosts have
+/// addresses that are unreachable from here.
 const UNPROVEN_WAIT_MAX: Duration = Duration::from_secs(120);
 
-/// How a connection is doing.
+/// The health of a connection.
 #[derive(Debug, Clone, Copy)]
 pub struct Condition {
-    /// The path that it is on.
+    /// The current path.
     pub path: Path,
     /// Whether this node dialled.
     pub dialled: bool,
-    /// Whether the peer does not answer.
+    /// Whether the connection is suspect because the peer does not respond.
     pub is_doubted: bool,
-    /// Whether nothing large gets through.
+    /// Whether the path drops large packets.
     pub is_stalled: bool,
 }
 
-/// What the path to a peer needs.
+/// The path change that a connection needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Want {
-    /// Nothing: the peer answers, and no path is better.
+    /// None: the peer responds, and no path is better.
     Nothing,
-    /// Any path that answers, since this one does not.
+    /// Fail over to any working path, because this one is unresponsive.
     Rescue {
-        /// A detour must not lead through this member.
+        /// A member that must not be used as the relay.
         not_through: Option<NodeId>,
     },
-    /// Any other path that answers and lets large data through, since this one does not. The
-    /// packets that begin a connection are large, so a path on which a connection begins is wide
-    /// enough.
+    /// Move to any other working path, because this one drops large packets. Handshake packets are
+    /// large, so a successful handshake proves that the MTU suffices.
     Wider,
-    /// A direct path that is better than this one.
+    /// Upgrade to a better direct path.
     Better {
-        /// Where the peer is to be dialled, the best first.
+        /// The addresses to dial, best first.
         addresses: Vec<Address>,
         /// The longest wait between two attempts.
         wait_max: Duration,
     },
 }
 
-/// What a connection in this condition needs.
+/// Returns the path change that a connection in this condition needs.
 pub(super) fn want(
     Condition { path, dialled, is_doubted, is_stalled }: Condition,
     whereabouts: &Whereabouts,
@@ -76,7 +74,7 @@ pub(super) fn want(
     }
     let all = whereabouts.addresses(roster);
     let better = better_than(path, dialled, known(&all));
-    // A name that leads nowhere now may lead to a direct path later.
+    // A name that does not resolve now may give a direct path later.
     let is_unknown = |at: &Address| at.name().is_some() && known(slice::from_ref(at)).is_empty();
     let unknown = all.into_iter().filter(|at| !path.is_direct() && is_unknown(at));
     let addresses: Vec<Address> = better.iter().copied().map(Address::Ip).chain(unknown).collect();
@@ -91,7 +89,7 @@ pub(super) fn want(
     Want::Better { addresses, wait_max }
 }
 
-/// How many attempts at another path to one peer have failed in a row.
+/// Counts consecutive failed attempts to move a peer's connection to another path.
 #[derive(Debug, Default)]
 pub struct Attempts {
     rescues: u32,
@@ -99,7 +97,8 @@ pub struct Attempts {
 }
 
 impl Attempts {
-    /// A rescue has ended. Tells how long to wait for the next one, if the peer was not reached.
+    /// Records the result of a failover. Returns the delay before the next attempt if the peer was
+    /// not reached.
     pub fn after_rescue(&mut self, is_reached: bool, draw: f64) -> Option<Duration> {
         if is_reached {
             *self = Self::default();
@@ -110,13 +109,13 @@ impl Attempts {
         Some(wait)
     }
 
-    /// How long to wait before a better path is tried. `falls` says how often in a row a path was
-    /// lost soon after the connection had moved to it.
+    /// Returns the delay before the next path upgrade. `falls` is how many consecutive times a path
+    /// failed soon after migrating to it.
     pub fn before_betterment(&self, wait_max: Duration, falls: u32, draw: f64) -> Duration {
         Backoff::new(BETTERMENT_WAIT, wait_max).drawn(self.betterments.max(falls), draw)
     }
 
-    /// An attempt at a better path has ended.
+    /// Records the result of a path upgrade.
     pub fn after_betterment(&mut self, has_moved: bool) {
         let betterments = if has_moved { 0 } else { self.betterments.saturating_add(1) };
         *self = Self { rescues: 0, betterments };

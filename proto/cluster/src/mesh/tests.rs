@@ -1,4 +1,5 @@
-//! Two nodes that need each other, on a network that is slow, breaks and heals.
+//! Simulates two nodes that keep a connection to each other over a network with delays and
+//! partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -13,10 +14,10 @@ use super::*;
 
 const IDS: [NodeId; 2] = [NodeId([1; 32]), NodeId([2; 32])];
 
-/// How long a connection that does not count stays open.
+/// How long the losing connection stays open.
 const RETIREMENT: Duration = Duration::from_secs(1);
 
-/// How often a node has something to send to the other one.
+/// Interval at which each node has data for the other.
 const NEED_EVERY: Duration = Duration::from_millis(250);
 
 fn ms(count: u64) -> Duration {
@@ -31,7 +32,7 @@ fn known(addresses: &[Address]) -> Vec<SocketAddr> {
     addresses.iter().filter_map(Address::ip).collect()
 }
 
-/// A connection, with the starts of both its ends.
+/// A connection, with the boot IDs of both ends.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Link {
     name: u64,
@@ -45,16 +46,16 @@ struct Link {
 struct End {
     routes: Routes,
     boot: u64,
-    /// The connection that counts, and since when.
+    /// The active connection, and when it was installed.
     link: Option<(Link, Duration)>,
-    /// The name of the connection that is being dialled.
+    /// The ID of the connection being dialled.
     dial: Option<u64>,
 }
 
 enum Event {
     /// The node has something to send.
     Need,
-    /// The node looks for another path, in place of its connection.
+    /// The node migrates its connection to another path.
     Move,
     Restart,
     Handshaken(Link),
@@ -69,13 +70,13 @@ struct World {
     events: BTreeMap<(Duration, u64), (usize, Event)>,
     count: u64,
     ends: [End; 2],
-    /// The longest time that a packet takes.
+    /// Maximum packet delay.
     delay_max: Duration,
-    /// Until when no dial gets through.
+    /// End of the partition. Dials fail until then.
     cut_until: Duration,
     closed: BTreeSet<u64>,
     failed_dials: u32,
-    /// How often a connection was closed while it counted at the other end, and stayed unreplaced.
+    /// Number of times that a connection was closed while still active at the other end.
     losses: u32,
 }
 
@@ -240,7 +241,7 @@ fn a_node_that_is_cut_off_is_dialled_seldom_and_found_soon_after_the_cut_ends() 
         let cut = ms(600_000 + seed * 53);
         let mut world = World::new(seed, cut);
         world.run_until(cut);
-        // Each of the two waits for its dial, and then for at least half of the longest rest.
+        // Each node waits for its dial to time out, then for at least half the maximum backoff.
         let most = 2 * (6 + cut.div_duration_f64(DIAL_TIMEOUT + BACKOFF_MAX / 2) as u32);
         assert!(world.failed_dials <= most, "seed {seed}: {} dials", world.failed_dials);
         world.run_until(cut + DIAL_TIMEOUT + BACKOFF_MAX + ms(2_000));
@@ -285,7 +286,7 @@ fn a_connection_wants_to_leave_a_silent_path_a_detour_and_a_worse_address() {
     assert_eq!(want(Condition { is_doubted: true, ..detour }), rescue);
     let wait_max = BETTERMENT_WAIT_MAX;
     assert_eq!(want(detour), Want::Better { addresses: roster().told, wait_max });
-    // The node was never reached at its best address, so that is tried seldom.
+    // The node was never reached at its best address, so that address is tried rarely.
     assert!(matches!(want(worse), Want::Better { wait_max: seldom, .. } if seldom > wait_max));
 }
 

@@ -1,22 +1,21 @@
-//! How often nodes are dialled that were never met since this agent started.
+//! Rate limit on dials to nodes that have not been reached since this agent started.
 //!
-//! The roster names them, and perhaps nobody is there: a member may have admitted nodes that it made
-//! up, each with the addresses of somebody else. All of them together are dialled no more often than a
-//! few honest ones that are down, so that each waits the longer, the more of them there are. A dial that
-//! reaches its node costs nothing.
+//! Such roster entries may be fake: a malicious member can admit invented nodes with a victim's
+//! addresses. All of them share one budget, about what a few real nodes that are down would use, so
+//! the more there are, the less often each is dialled. A successful dial is not charged.
 
 use std::time::Duration;
 
 use peerage_types::allowance::{Allowance, Bucket};
 
-/// How many dials may fail. The burst is for a cold start, when most members are not up yet.
+/// Rate limit on failed dials. The burst allows for a cold start, when most members are not up yet.
 const FAILURES: Allowance = Allowance { per_second: 0.2, burst: 128.0 };
 
-/// The same for dials that a member's word about the node gives rise to. When the network is whole
-/// again, there is one for each member at once.
+/// Rate limit on failed dials triggered by gossip about the node. When a partition heals, there is
+/// one for each member at once.
 const FAILURES_ON_NEWS: Allowance = Allowance { per_second: 0.2, burst: 64.0 };
 
-/// The dials of such nodes that may still fail.
+/// Token buckets for dials to nodes that were never reached.
 #[derive(Debug)]
 pub(super) struct Unmet {
     left: Bucket,
@@ -38,14 +37,14 @@ impl Unmet {
         }
     }
 
-    /// Takes a dial; where none is left, this tells how long until there is one.
+    /// Takes a token, or returns the time until one is available.
     pub(super) fn take(&mut self, on_news: bool, now: Duration) -> Result<(), Duration> {
         let (of, bucket) = self.bucket(on_news);
         bucket.refill(of, now);
         if bucket.take() { Ok(()) } else { Err(bucket.wait(of)) }
     }
 
-    /// The dial reached its node, or there was nowhere to send to.
+    /// Refunds the token of a dial that succeeded or had no address.
     pub(super) fn give_back(&mut self, on_news: bool) {
         let (of, bucket) = self.bucket(on_news);
         bucket.give_back(of);
@@ -56,8 +55,8 @@ impl Unmet {
 mod tests {
     use super::*;
 
-    /// A member had admitted nodes that it made up, and each honest node sent 1 MB/s to their
-    /// addresses without end.
+    /// Without the limit, invented members make each honest node send 1 MB/s to their addresses
+    /// indefinitely.
     #[test]
     fn however_many_are_never_met_few_dials_of_them_fail() {
         let mut unmet = Unmet::default();

@@ -1,4 +1,4 @@
-//! Where a node is: its addresses, best first.
+//! Address book: the known addresses of a node, best first.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -8,14 +8,14 @@ use peerage_types::address::Address;
 use super::path::Path;
 use crate::roster::ADDRESSES_MAX;
 
-/// How many addresses of a node are tried: those of the roster, and some that only its last hello
-/// named.
+/// Maximum number of addresses tried per node: those in the roster, plus some that only its last
+/// hello listed.
 const ADDRESSES_TRIED_MAX: usize = 2 * ADDRESSES_MAX;
 
-/// The addresses of a node as the roster has them.
+/// The addresses of a node according to the roster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Places {
-    /// The addresses that the node told, the best first; none for a node that is not known.
+    /// The node's advertised addresses, best first. Empty for an unknown node.
     pub told: Vec<Address>,
     /// Other addresses at which the node was seen, to be tried last.
     pub seen: Vec<SocketAddr>,
@@ -34,24 +34,24 @@ impl From<Vec<Address>> for Places {
     }
 }
 
-/// Where a node is, by all that this node has heard of it.
+/// All address information that this node has about a peer.
 #[derive(Debug, Default)]
 pub(super) struct Whereabouts {
-    /// The addresses in its last hello; at most [`ADDRESSES_MAX`].
+    /// The addresses in the peer's last hello, at most [`ADDRESSES_MAX`].
     told: Vec<Address>,
-    /// The addresses that the roster had as told by the node when that hello came.
+    /// The advertised addresses in the roster when that hello arrived.
     roster_then: Vec<Address>,
-    /// Where its last direct connection came from.
+    /// The source address of the peer's last inbound direct connection.
     seen: Option<SocketAddr>,
-    /// The present addresses of the node at which it was reached since this agent started.
+    /// The peer's current addresses at which it has been reached since this agent started.
     proven: BTreeSet<SocketAddr>,
-    /// Whether it said hello since this agent started.
+    /// Whether the peer has sent a hello since this agent started.
     pub(super) is_met: bool,
 }
 
 impl Whereabouts {
-    /// Notes the hello of a node and the path of the connection; `dialled` says whether this node
-    /// dialled. `known` turns addresses into the IP addresses at which the node may be reached now.
+    /// Records a peer's hello and the connection's path. `dialled` is whether this node dialled,
+    /// and `known` resolves addresses to their current IP addresses.
     pub(super) fn hear(
         &mut self,
         told: &[Address],
@@ -73,10 +73,12 @@ impl Whereabouts {
         }
     }
 
-    /// The addresses of the node, best first. Those of its last hello come before those of the
-    /// roster, until the roster says something new. The addresses at which the node was seen come
-    /// last, since a NAT may have made them: first the one that this node saw, then those that the
-    /// admitting member saw. Empty if the roster has no address, since then the node is no member.
+    /// Returns the peer's addresses, best first, or none if the roster has none (the node is not a
+    /// member).
+    ///
+    /// Those of the last hello precede the roster's until the roster changes. Observed addresses
+    /// come last, because they may be NAT mappings: first the one seen by this node, then those
+    /// seen by the admitting member.
     pub(super) fn addresses(&self, roster: Places) -> Vec<Address> {
         let Places { told: roster, seen } = roster;
         if roster.is_empty() {
@@ -94,18 +96,17 @@ impl Whereabouts {
         addresses
     }
 
-    /// Whether it was reached at one of these addresses since this agent started.
+    /// Whether the peer has been reached at any of these addresses since this agent started.
     pub(super) fn is_proven(&self, addresses: &[SocketAddr]) -> bool {
         addresses.iter().any(|address| self.proven.contains(address))
     }
 }
 
-/// The addresses that are better than the path in use, best first. Empty if the path is as good as
-/// any.
+/// Returns the addresses that are better than the current path, best first.
 ///
-/// Only the node that dialled knows which address it reached, so only that node looks for a better
-/// one. Otherwise the two nodes could move the connection back and forth between the addresses that
-/// each of them prefers. Both nodes know that a detour is worse than any address.
+/// Only the dialler knows which address it reached, so only it looks for a better one. Otherwise
+/// the two nodes could move the connection back and forth between their preferred addresses. Both
+/// nodes rank a relay below any direct address.
 pub(super) fn better_than(
     path: Path,
     dialled: bool,
@@ -145,7 +146,7 @@ mod tests {
         told.to_vec().into()
     }
 
-    /// The name leads to one of the addresses.
+    /// Resolves addresses. Every host name maps to port 7.
     fn known(addresses: &[Address]) -> Vec<SocketAddr> {
         addresses.iter().map(|address| address.ip().unwrap_or(at(7))).collect()
     }

@@ -1,20 +1,19 @@
-//! Members that came in beyond the uses of an invitation: they may let nobody in until they are
+//! Members admitted beyond an invitation's use limit. They cannot admit others until they are
 //! accepted.
 //!
-//! Two members that do not hear each other may each admit a node by an invitation that admits one.
-//! Neither admitter is wrong, and neither newcomer is removed; but one newcomer may have used Join
-//! Information that it found. So all nodes follow one rule:
+//! During a partition, two members may each admit a node with a single-use invitation. Neither
+//! acted wrongly and neither new node is removed, but one of them may have used leaked Join
+//! Information. All nodes therefore apply the same rules:
 //!
-//! - The nodes that came by one invitation are ordered by the beginning of their memberships, then
-//!   by their ids. Those beyond the number of uses that the issuer signed are *unaccepted*. A node
-//!   that left or was removed since still counts, for it used the invitation.
-//! - A node is unaccepted, too, if an unaccepted member let it in, or made its invitation, and that
-//!   member's own membership had begun before.
-//! - A member that was accepted is not unaccepted any more, and then neither are those that came in
-//!   by it.
+//! - Nodes that used one invitation are ordered by the start of their membership, then by ID. Those
+//!   beyond the signed use limit are *unaccepted*. A node that has since left or been removed still
+//!   counts as a use.
+//! - A node is also unaccepted if it was admitted or invited by an unaccepted member whose own
+//!   membership began earlier.
+//! - Accepting a member also clears the nodes that joined through it.
 //!
-//! An unaccepted member reads and writes like any other. It makes no invitation, no member honours
-//! one that it signed, and it admits nobody; joiners that ask it go on to the next seed.
+//! An unaccepted member reads and writes like any other. It cannot issue invitations, those that it
+//! signed are not honoured, and it admits no nodes; joiners move on to the next seed.
 
 use std::collections::BTreeMap;
 
@@ -26,13 +25,13 @@ use serde_json::{Value, json};
 use super::records::edit;
 use super::{Ending, Member, Roster, Unaccepted};
 
-/// The field of a member's record.
+/// The member record field that holds the acceptance.
 const ACCEPTED: &str = "accepted";
 
-/// How many of the nodes that used the invitation before are named.
+/// Maximum number of an invitation's earlier users listed in a message.
 const NAMED_MAX: usize = 3;
 
-/// Who accepted a member, if the acceptance was for the invitation by which the member came in.
+/// Returns who accepted a member, if the acceptance is for the invitation that it joined with.
 pub(super) fn read(document: &Document, invite: Option<InviteId>) -> Option<Ending> {
     let (_, value, change) = document.fields().find(|(field, _, _)| field.as_str() == ACCEPTED)?;
     let of = value.get("invite").and_then(Value::as_str).and_then(|text| text.parse().ok());
@@ -40,20 +39,21 @@ pub(super) fn read(document: &Document, invite: Option<InviteId>) -> Option<Endi
 }
 
 impl Roster {
-    /// The acceptance of a member: for [`member_path`](super::member_path). It holds for the
-    /// invitation by which the member came in, and no other.
+    /// Returns the edit that accepts a member, for [`member_path`](super::member_path). It applies
+    /// only to the invitation that the member joined with.
     pub fn accepting(member: &Member) -> Edit {
         edit([(ACCEPTED, json!({"invite": member.invite}))])
     }
 
-    /// Whether a member may accept others: a member that is not unaccepted itself may. Where no
-    /// such member belongs any more, every member may, or nobody could be accepted ever again.
+    /// Whether a member may accept others: it must not be unaccepted itself. If only unaccepted
+    /// members remain, all of them may, to avoid a deadlock.
     pub fn may_accept(&self, id: &NodeId) -> bool {
         let is_accepted = |member: &Member| member.unaccepted.is_none();
         self.member(id).is_some_and(is_accepted) || !self.current().any(is_accepted)
     }
 
-    /// Why a member may let nobody in, in words; none where it may, or does not belong.
+    /// Returns a message on why a member cannot admit nodes. `None` if it can, or is not a current
+    /// member.
     pub fn why_unaccepted(&self, member: &Member) -> Option<String> {
         match member.unaccepted.as_ref().filter(|_| member.is_current())? {
             Unaccepted::Beyond { invite, uses } => {
@@ -74,8 +74,8 @@ impl Roster {
         }
     }
 
-    /// The nodes that came by an invitation, in the order in which they used it; also those that
-    /// have come by another invitation since.
+    /// Returns the nodes that used an invitation, in order of use, including those that later
+    /// rejoined with another.
     fn came_by(&self, invite: &InviteId) -> impl Iterator<Item = (Hlc, NodeId)> {
         let came = self.all().filter_map(|m| Some((m.came_by(invite)?, m.id)));
         let mut came: Vec<_> = came.collect();
@@ -83,7 +83,7 @@ impl Roster {
         came.into_iter()
     }
 
-    /// Notes at each member whether it is unaccepted.
+    /// Recomputes which members are unaccepted.
     pub(super) fn settle_acceptance(&mut self) {
         let found = self.find_unaccepted();
         let altered: Vec<_> = self
@@ -107,13 +107,12 @@ impl Roster {
             let uses = self.invite(&invite).and_then(|record| record.uses());
             let Some(uses) = uses.filter(|uses| used > *uses) else { continue };
             let beyond = self.came_by(&invite).skip(uses as usize).map(|(_, id)| id);
-            // A node that has come by another invitation since is judged by that one.
+            // A node that has since rejoined with another invitation is evaluated against that one.
             let counts = |m: &Member| m.invite == Some(invite) && m.accepted.is_none();
             let beyond = beyond.filter(|id| self.member(id).is_some_and(counts));
             found.extend(beyond.map(|id| (id, Unaccepted::Beyond { invite, uses })));
         }
-        // Then come the nodes that unaccepted members let in, the nodes that those let in, and so
-        // on. Each round finds one more, or is the last.
+        // Add the nodes admitted by unaccepted members, transitively, until a round finds none.
         while !found.is_empty() {
             let more = self.all().filter(|m| m.accepted.is_none() && !found.contains_key(&m.id));
             let more: Vec<_> =
@@ -133,7 +132,7 @@ impl Roster {
     ) -> Option<NodeId> {
         let issuer = member.invite.and_then(|invite| self.invite(&invite)?.issuer());
         let by = [Some(member.admitted_by), issuer].into_iter().flatten();
-        // A node is not affected if it was let in before the unaccepted member left and came back.
+        // A node is unaffected if it was admitted before the unaccepted member left and rejoined.
         let was_so = |id: &NodeId| self.member(id).is_some_and(|by| by.since <= member.since);
         by.into_iter().find(|id| *id != member.id && unaccepted.contains_key(id) && was_so(id))
     }
@@ -193,7 +192,7 @@ mod tests {
         (1..20).filter(|n| roster.member(&id(*n)).is_some_and(|m| m.unaccepted.is_some())).collect()
     }
 
-    /// The founder, and its invitation for one node.
+    /// Returns the founder's replica, with a single-use invitation.
     fn founded() -> Replica {
         let mut a = replica(1);
         admit(&mut a, 1, 1, None, 1);
@@ -234,7 +233,7 @@ mod tests {
         assert_eq!(unaccepted(&a), [4]);
     }
 
-    /// A member let a node in, and made an invitation, before anyone could know that it is
+    /// A member admits a node and issues an invitation before anyone can know that it is
     /// unaccepted.
     #[test]
     fn whom_an_unaccepted_member_brought_is_unaccepted_with_it_and_accepted_with_it() {
@@ -252,8 +251,8 @@ mod tests {
         assert_eq!(unaccepted(&a), [] as [u8; 0]);
     }
 
-    /// The founder left, and came back by an invitation that was used already. Then every node that
-    /// it had ever let in could let nobody in any more.
+    /// If the founder leaves and rejoins with a used invitation, the nodes that it admitted earlier
+    /// must stay accepted.
     #[test]
     fn whom_a_member_let_in_before_it_came_back_beyond_the_uses_is_not_affected() {
         let mut a = founded();
@@ -266,8 +265,8 @@ mod tests {
         assert_eq!(unaccepted(&a), [1, 5]);
     }
 
-    /// The first node that used an invitation left, and came back by another one. Then the second
-    /// node counted as rightly admitted, and the first invitation had a use left.
+    /// If an invitation's first user rejoins with another one, that must not free a use or clear
+    /// the second user.
     #[test]
     fn an_invitation_stays_used_by_who_comes_back_by_another_one() {
         let mut a = founded();
@@ -323,8 +322,8 @@ mod tests {
     }
 
     proptest! {
-        /// In whatever order nodes hear the changes, they find the same members unaccepted: as many
-        /// as came beyond the uses.
+        /// Regardless of delivery order, nodes find the same members unaccepted: as many as exceed
+        /// the use limit.
         #[test]
         fn all_agree_on_who_came_beyond_the_uses(
             times in prop::collection::vec(100..105u64, 1..8),

@@ -14,11 +14,12 @@ use super::records::ADMITTED;
 use super::{HostKey, NodeName, acceptance, removal};
 
 impl Member {
-    /// Reads a member's record. A record without an admission (that change is still on its way)
-    /// names no member, unless it says that the node was removed. How the node stands follows from
-    /// the records of all ([`removal`]).
+    /// Decodes a member's record. Returns `None` if the admission has not arrived yet, unless the
+    /// record has a removal. The membership status is computed later from all records
+    /// ([`removal`]).
     pub(super) fn read(id: NodeId, document: &Document) -> Option<Self> {
-        // An admission that is only quoted still gives the node its name and its addresses.
+        // An admission that survives only in an equivocation proof still provides the name and
+        // addresses.
         let value = |field: &str| {
             document.value(field).or_else(|| document.quoted(ADMITTED).last()?.set.get(field))
         };
@@ -78,7 +79,7 @@ impl Member {
     }
 }
 
-/// The sealing key of a member. Only its own word counts.
+/// Returns a member's sealing key. Only values written by the member itself count.
 fn sealing(id: NodeId, document: &Document) -> Option<SealingId> {
     let own = document.siblings(SEALING).filter(|change| change.dot.writer.node == id);
     let key = |text: &str| text.split_once('.')?.0.parse().ok();

@@ -1,8 +1,8 @@
-//! What people want to hear of how the roster changes.
+//! User-facing events derived from roster changes.
 
 use super::{Ending, Member, Roster, Standing};
 
-/// A change of the roster that people want to hear of.
+/// A roster change that is reported to users.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RosterEvent {
     /// A node was admitted.
@@ -11,20 +11,20 @@ pub enum RosterEvent {
     Left(Member, Ending),
     /// A node was removed.
     Removed(Member, Ending),
-    /// A node objects to its removal, which waits for a second member's word.
+    /// A node refuted its removal, which now needs a second member's vote.
     Objected(Member, Ending),
-    /// A node shows another name; the earlier one comes with it.
+    /// A node's display name changed. Carries the old name.
     Renamed(Member, String),
-    /// The Data Center has another name; the earlier one comes with it.
+    /// The cluster was renamed. Carries the old name.
     DataCenterRenamed(String),
-    /// A node came in beyond the uses of an invitation, or through a member that did.
+    /// A node joined beyond an invitation's use limit, or through a member that did.
     Unaccepted(Member),
-    /// A node that came in so is accepted.
+    /// A previously unaccepted node was accepted.
     Accepted(Member),
 }
 
 impl Roster {
-    /// The changes from an earlier roster to this one that people want to hear of.
+    /// Returns the events that lead from `earlier` to this roster.
     pub fn events_since(&self, earlier: &Self) -> Vec<RosterEvent> {
         let mut events = Vec::new();
         let was = &earlier.datacenter_name;

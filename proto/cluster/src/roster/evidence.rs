@@ -1,4 +1,5 @@
-//! The changes by which nodes show each other who belongs and who no longer does.
+//! Membership proofs: the signed changes that show a peer that a node is, or no longer is, a
+//! member.
 
 use peerage_crdt::{Replica, SignedChange};
 use peerage_types::id::NodeId;
@@ -7,14 +8,15 @@ use super::precedence::{admission_of, setting};
 use super::records::{ADMITTED, AGAIN, LEFT, member_at};
 use super::{Member, Roster, Standing, member_path, removal};
 
-/// Whether a change lets a node in.
+/// Whether a change admits a node.
 pub fn is_admission(change: &SignedChange) -> bool {
     member_at(&change.path).is_some()
         && [ADMITTED, AGAIN].iter().any(|f| change.set.contains_key(*f))
 }
 
-/// The changes that vouch for a node to a peer that has not heard of it: its admission, that of the
-/// node which admitted it, and so on towards the founder, at most `links` of them, nearest last.
+/// Returns the chain of admissions that proves a node's membership to a peer that does not know it:
+/// the node's admission, its admitter's, and so on towards the founder. At most `links` changes,
+/// the node's own last.
 pub fn admission_chain(replica: &Replica, node: &NodeId, links: usize) -> Vec<SignedChange> {
     let mut chain = Vec::new();
     let mut next = *node;
@@ -33,8 +35,8 @@ pub fn admission_chain(replica: &Replica, node: &NodeId, links: usize) -> Vec<Si
     chain
 }
 
-/// The changes by which the membership of a node ended, that of the node itself last; none where it
-/// did not end. Whoever merges them finds the same.
+/// Returns the changes that prove the end of a node's membership, with the one on its own record
+/// last. Empty for a current member. Any node that merges them reaches the same result.
 pub fn ending_of(replica: &Replica, roster: &Roster, node: &NodeId) -> Vec<SignedChange> {
     let Some(member) = roster.member(node) else { return Vec::new() };
     match member.standing {
@@ -52,8 +54,8 @@ pub fn ending_of(replica: &Replica, roster: &Roster, node: &NodeId) -> Vec<Signe
     }
 }
 
-/// Those of some changes by which the membership of a node ended, with the admissions of the members
-/// that said so; none where none of them says so.
+/// Filters `changes` down to leaves and removals, plus the admissions of the removers. Empty if
+/// none of them ends the membership of `node`.
 pub fn endings_in(mut changes: Vec<SignedChange>, node: &NodeId) -> Vec<SignedChange> {
     let path = member_path(node);
     let is_left = |change: &SignedChange| change.path == path && change.set.contains_key(LEFT);
@@ -68,8 +70,7 @@ pub fn endings_in(mut changes: Vec<SignedChange>, node: &NodeId) -> Vec<SignedCh
     changes
 }
 
-/// The admissions of current members that a node wrote, at most `most`: the latest, in the order in
-/// which they were written.
+/// Returns the latest `most` admissions of current members that `node` wrote, oldest first.
 pub fn admissions_by(
     replica: &Replica,
     roster: &Roster,

@@ -6,10 +6,10 @@ use data_encoding::BASE64;
 use peerage_crdt::{Document, Edit};
 use peerage_types::id::NodeId;
 
-/// The field of the record.
+/// The member record field that holds the key.
 const FIELD: &str = "ssh";
 
-/// The name of the algorithm, and what its keys begin with on the wire (RFC 8709, section 4).
+/// The algorithm name, and the wire-format prefix of its keys (RFC 8709, section 4).
 const ALGORITHM: &str = "ssh-ed25519";
 const PREFIX: &[u8] = b"\0\0\0\x0bssh-ed25519\0\0\0\x20";
 
@@ -18,20 +18,20 @@ const PREFIX: &[u8] = b"\0\0\0\x0bssh-ed25519\0\0\0\x20";
 pub struct HostKey([u8; 32]);
 
 impl HostKey {
-    /// Reads a key as OpenSSH writes it: the algorithm, the key, and any comment.
+    /// Parses a key in OpenSSH format: algorithm, key and optional comment.
     pub fn read(line: &str) -> Option<Self> {
         let key = line.strip_prefix(ALGORITHM)?.split_whitespace().next()?;
         Some(Self(BASE64.decode(key.as_bytes()).ok()?.strip_prefix(PREFIX)?.try_into().ok()?))
     }
 
-    /// The edit by which a member publishes it. The number makes the edit new also where another member wrote the
-    /// same key there.
+    /// Returns the edit that publishes this key. `number` makes the value differ even if another
+    /// member wrote the same key there.
     pub fn publishing(self, number: u32) -> Edit {
         let field = FIELD.parse().expect("a word is the name of a field");
         Edit { set: [(field, format!("{self} {number}").into())].into(), ..Edit::default() }
     }
 
-    /// The key in the record of a member. Only its own word counts.
+    /// Returns the key in a member's record. Only values written by the member itself count.
     pub(super) fn of(id: NodeId, record: &Document) -> Option<Self> {
         let own = record.siblings(FIELD).filter(|change| change.dot.writer.node == id);
         own.filter_map(|change| Self::read(change.set.get(FIELD)?.as_str()?)).last()

@@ -1,4 +1,4 @@
-//! What a member that was taken over writes into the records of members.
+//! Tests of what a compromised member can write to member records.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::{Roster, Standing, admission_chain, member_path, strangers};
 
 const NOW: Now = Now { mono: Duration::ZERO, wall_ms: 9000 };
 
-/// A member filled its record up to the bound of a document. Then nobody could write its removal there.
+/// A member must not be able to block its removal by filling its record up to the document limit.
 #[test]
 fn a_member_that_fills_its_record_is_removed() {
     let (mut honest, record) = (fleet(2), member_path(&id(2)));
@@ -26,8 +26,8 @@ fn a_member_that_fills_its_record_is_removed() {
     assert!(!Roster::of(&honest).is_current(&id(2)));
 }
 
-/// A member wrote over its own admission, and `remove` did not find it. It wrote over that of another member,
-/// which lost its claim to its name.
+/// Overwriting an admission must neither hide a member from `remove` nor cost another member its
+/// claim to its name.
 #[test]
 fn nobody_writes_over_an_admission() {
     let mut honest = fleet(3);
@@ -46,7 +46,8 @@ fn nobody_writes_over_an_admission() {
     assert_eq!(claims(&honest), before);
 }
 
-/// A member replaced its first removal by an earlier one with another number, and had the number 1 again.
+/// A member must not regain removal number 1 by replacing its first removal with a backdated one of
+/// another number.
 #[test]
 fn the_number_of_a_removal_stays_used() {
     let mut honest = fleet(4);
@@ -61,8 +62,8 @@ fn the_number_of_a_removal_stays_used() {
     assert_eq!(roster.member(&id(3)).unwrap().removed_alone_by(), Some(id(2)), "that is one word");
 }
 
-/// A member signed a setting under the number of an admission, and the node that it had let in was gone. It did
-/// the same to a removal, and the node was back.
+/// A member signs a setting with the sequence number of an earlier admission or removal. That
+/// equivocation must not undo either.
 #[test]
 fn a_second_change_under_its_number_takes_back_no_admission_and_no_removal() {
     let admission = Roster::default().admission(&id(4), &"pve-4".parse().unwrap(), &[], None, 50);
@@ -96,7 +97,7 @@ fn a_second_change_under_its_number_takes_back_no_admission_and_no_removal() {
         }
         assert_eq!(witness.contents(), late.contents());
         assert!(late.merge(first, false, NOW).testimony.is_empty(), "it is said once");
-        // The same words prove nothing of another member.
+        // The same proof is invalid in another member's record.
         for change in written {
             let set = change.set.clone().into_iter().collect();
             let edit = Edit { set, ..Edit::default() };
@@ -105,7 +106,7 @@ fn a_second_change_under_its_number_takes_back_no_admission_and_no_removal() {
     }
 }
 
-/// A change of node 2 that all nodes keep in place of its first one.
+/// Returns an equivocating change of node 2 that wins over `first` on all nodes.
 fn twin_of(first: &SignedChange) -> SignedChange {
     let other = |n| write(&mut replica(2), &"x".parse().unwrap(), edit([("n", json!(n))]), 50);
     (0..).map(other).find(|twin| twin.hash() < first.hash()).unwrap()
@@ -115,11 +116,11 @@ fn standings(replica: &Replica) -> Vec<(String, Standing)> {
     Roster::of(replica).all().map(|member| (member.name.clone(), member.standing.clone())).collect()
 }
 
-/// A member signed with keys that it had made up, and nothing of that was among its deeds.
+/// Changes signed with keys that a member invented must be reverted along with its own.
 #[test]
 fn what_made_up_keys_wrote_is_taken_back_with_the_deeds_of_a_member() {
     let (mut honest, path) = (fleet(2), "x".parse().unwrap());
-    // The member lets in node 3. The keys 20 and 21 let each other in.
+    // The member admits node 3. Keys 20 and 21 admit each other.
     for (by, n) in [(2, 3), (20, 21), (21, 20)] {
         let admission =
             Roster::default().admission(&id(n), &"guest".parse().unwrap(), &[], None, 50);

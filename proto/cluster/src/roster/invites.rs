@@ -1,6 +1,5 @@
-//! What the Data Center keeps of an invitation: its terms with their issuer's signature, so that
-//! every node judges by itself how many it admits, whoever wrote the record; and whether it was
-//! called back.
+//! Invitation records: the signed terms and a revocation flag. The signature lets every node verify
+//! the use limit, regardless of who wrote the record.
 
 use data_encoding::BASE64URL_NOPAD;
 use peerage_crdt::{Document, Edit};
@@ -17,14 +16,14 @@ const TERMS: &str = "terms";
 const SIGNATURE: &str = "signature";
 const REVOKED: &str = "revoked";
 
-/// What is recorded of an invitation.
+/// The roster's record of an invitation.
 #[derive(Debug, Clone, PartialEq)]
 pub struct InviteRecord {
-    /// The invitation.
+    /// The invitation ID.
     pub id: InviteId,
-    /// What its issuer signed; none where no terms are on record, or not those that were signed.
+    /// The signed terms, or `None` if they are missing or fail verification.
     pub terms: Option<Terms>,
-    /// Whether it was called back.
+    /// Whether the invitation was revoked.
     pub revoked: bool,
 }
 
@@ -39,12 +38,12 @@ impl InviteRecord {
         }
     }
 
-    /// The node that made it.
+    /// Returns the issuing node.
     pub fn issuer(&self) -> Option<NodeId> {
         self.terms.as_ref().map(|terms| terms.issuer)
     }
 
-    /// How many nodes it admits; none for any number, and where it is not known.
+    /// Returns the use limit, or `None` if it is unlimited or unknown.
     pub fn uses(&self) -> Option<u32> {
         self.terms.as_ref().and_then(|terms| terms.uses)
     }
@@ -57,8 +56,8 @@ fn signed(document: &Document) -> Option<Invitation> {
 }
 
 impl Roster {
-    /// The record of an invitation. Its issuer writes it, or a member that admits a node by it and
-    /// finds no record: for [`invite_path`](super::invite_path).
+    /// Returns the edit that records an invitation, for [`invite_path`](super::invite_path).
+    /// Written by the issuer, or by an admitting member that finds no record.
     pub fn inviting(invitation: &Invitation) -> Edit {
         edit([
             (TERMS, json!(BASE64URL_NOPAD.encode(invitation.body()))),
@@ -66,7 +65,7 @@ impl Roster {
         ])
     }
 
-    /// The calling back of an invitation: for [`invite_path`](super::invite_path).
+    /// Returns the edit that revokes an invitation, for [`invite_path`](super::invite_path).
     pub fn revoking() -> Edit {
         edit([(REVOKED, json!(true))])
     }

@@ -1,4 +1,4 @@
-//! What the roster holds of one node.
+//! A node's entry in the roster.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -13,28 +13,27 @@ use super::HostKey;
 use super::Roster;
 use super::name::cut;
 
-/// How many addresses are kept at which a member was seen, beside those that it told.
+/// Maximum number of observed addresses kept per member, besides its advertised ones.
 pub const SEEN_MAX: usize = 2;
 
-/// How many invitations of earlier memberships are kept of a node that leaves and comes back.
+/// Maximum number of earlier invitations remembered for a node that leaves and rejoins.
 pub const USED_MAX: usize = 16;
 
-/// The word for whoever removes a member by taking its place: the change that says so names whose
+/// The requester shown for a removal by replacement. The change's own actor only names whose
 /// invitation was used.
 const REPLACED_BY: &str = "join --replace";
 
-/// By which door a joiner asks ([`Actor::via`](peerage_crdt::Actor::via)).
+/// The value of [`Actor::via`](peerage_crdt::Actor::via) for changes caused by a join.
 pub const JOIN_DOOR: &str = "join";
 
-/// Who said on record how a node stands, as the signature of the change tells it: how a membership
-/// ended, or that a member is accepted.
+/// Who signed a leave, removal or acceptance, and when.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ending {
-    /// The node that signed it, on which it was asked.
+    /// The node on which it was requested, and which signed it.
     pub by: NodeId,
-    /// Who asked there.
+    /// The requesting user.
     pub who: String,
-    /// When, in milliseconds since 1970.
+    /// The time, in milliseconds since the Unix epoch.
     pub at_ms: u64,
 }
 
@@ -49,102 +48,101 @@ impl Ending {
 }
 
 impl Ending {
-    /// Who said so, and on which node: `root on pve-1`.
+    /// Formats the user and node: `root on pve-1`.
     pub fn in_words(&self, roster: &Roster) -> String {
         format!("{} on {}", self.who, roster.name_of(&self.by))
     }
 }
 
-/// Where a node stands with the Data Center.
+/// A node's membership status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Standing {
-    /// It belongs.
+    /// A current member.
     Member,
-    /// It went by itself; it may come back with Join Information.
+    /// Left voluntarily; may rejoin with Join Information.
     Left(Ending),
-    /// It was removed, and its key stays out.
+    /// Removed; its key is banned permanently.
     Removed(Ending),
 }
 
-/// The word of one member that a node is to be out.
+/// One member's vote to remove a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Removal {
     pub(super) dot: Dot,
     pub(super) stamp: Stamp,
-    /// Which of its writer's removals it is, from 1, as the writer says. A writer that has said so several times
-    /// has used up each number.
+    /// The 1-based ordinal that the writer gave this removal. If it wrote several for the same
+    /// node, each number counts as used.
     pub(super) numbers: BTreeSet<u64>,
-    /// Who asked for it.
+    /// Who requested the removal.
     pub asked: Ending,
 }
 
-/// Why a member may let nobody in.
+/// Why a member cannot admit nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unaccepted {
-    /// Before it, as many nodes had come by its invitation as that admits.
+    /// Its invitation's use limit had already been reached.
     Beyond {
         /// The invitation.
         invite: InviteId,
-        /// How many it admits.
+        /// The invitation's use limit.
         uses: u32,
     },
-    /// This member let it in, or made its invitation, and is unaccepted itself.
+    /// It was admitted or invited by this member, which is itself unaccepted.
     Through(NodeId),
 }
 
-/// What the roster holds of one node.
+/// A node's entry in the roster.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Member {
     /// The node.
     pub id: NodeId,
-    /// The name that it shows: its given one, with a suffix where another member shows that.
+    /// The display name: the assigned name, with a suffix if another member has a prior claim to
+    /// it.
     pub name: String,
-    /// The name that it was given.
+    /// The assigned name.
     pub given_name: String,
-    /// Whether it belongs, left or was removed.
+    /// Whether the node is a member, has left or was removed.
     pub standing: Standing,
-    /// Where it says that it is reached, the best address first; at most [`ADDRESSES_MAX`](super::ADDRESSES_MAX).
+    /// The advertised addresses, best first; at most [`ADDRESSES_MAX`](super::ADDRESSES_MAX).
     pub addresses: Vec<Address>,
-    /// The addresses from which its packets came to the member that admitted it, beside those that
-    /// it told. They are tried after all others, since a router may have translated the node's
-    /// address. Only the next admission replaces them; at most [`SEEN_MAX`].
+    /// Source addresses observed by the admitting member, other than the advertised ones; at most
+    /// [`SEEN_MAX`]. They are tried last, because they may be NAT mappings. Only the next admission
+    /// replaces them.
     pub seen: Vec<SocketAddr>,
-    /// The key for which secrets are wrapped that it may read, as it says itself; none where it has not said
-    /// so yet.
+    /// The public key to which secrets are wrapped for this member, once it has published one.
     pub sealing: Option<SealingId>,
-    /// The key of its SSH server, as it says itself; none where it has not said so.
+    /// The SSH host key, once the member has published one.
     pub host_key: Option<HostKey>,
-    /// When it was admitted; the latest time, if several members admitted it.
+    /// The time of the latest admission.
     pub admitted: Stamp,
-    /// Since when it has belonged without a break: a node that is admitted again while it belongs,
-    /// such as after a crash, keeps its place. This time decides which node used an invitation
-    /// first.
+    /// Start of the uninterrupted membership. Readmitting a current member, such as after a crash,
+    /// does not reset it. Decides which node used an invitation first.
     pub since: Hlc,
-    /// Since when it claims its name, which decides between members that were given the same name.
+    /// Start of the claim to its name. The earliest claim wins a name conflict.
     pub claim: Hlc,
-    /// The claim that its own record gives it, which may be later than that of a member whose place it
-    /// took.
+    /// The claim from its own record, which may be later than the one inherited from a replaced
+    /// member.
     pub(super) own_claim: Hlc,
-    /// The member whose place it took.
+    /// The member that this one replaced.
     pub(super) replaces: Option<NodeId>,
     /// The node that admitted it; itself for the founder.
     pub admitted_by: NodeId,
-    /// The change by which it was admitted; none where that is still on its way.
+    /// The admitting change, or `None` if it has not arrived yet.
     pub(super) admission: Option<Dot>,
     /// The invitation that admitted it; none for the founder.
     pub invite: Option<InviteId>,
-    /// The invitations by which it came before it left, with the time at which that membership
-    /// began: they stay used. The latest [`USED_MAX`] are kept.
+    /// The invitations of earlier memberships, each with its start time. They stay used. The latest
+    /// [`USED_MAX`] are kept.
     pub(super) used: Vec<(InviteId, Hlc)>,
-    /// Who accepted it, though it came in beyond the uses of that invitation.
+    /// Who accepted the member after it joined beyond its invitation's use limit.
     pub accepted: Option<Ending>,
-    /// Why it may let nobody in until it is accepted; none where it may.
+    /// Why the member cannot admit nodes until it is accepted, or `None` if it can.
     pub unaccepted: Option<Unaccepted>,
-    /// How it left; none where it was admitted since.
+    /// The node's leave, or `None` if it has been readmitted since.
     pub(super) left: Option<Ending>,
-    /// The members' words that it is to be out, earliest first.
+    /// The votes to remove the node, earliest first.
     pub removals: Vec<Removal>,
-    /// Whether it objects to that.
+    /// Whether the node has refuted its removal.
     pub(super) objects: bool,
     pub(super) is_final: bool,
 }
@@ -152,20 +150,20 @@ pub struct Member {
 /// The field in which a member publishes its sealing key.
 pub(super) const SEALING: &str = "sealing";
 
-/// The edit by which a member publishes its sealing key in its own record. The number makes it say something
-/// new also where another member wrote the same there, whose word does not count.
+/// Returns the edit that publishes a member's sealing key in its own record. `number` makes the
+/// value differ even if another member, whose write does not count, wrote the same key there.
 pub fn publishing(key: SealingId, number: u32) -> Edit {
     let field = SEALING.parse().expect("a word is the name of a field");
     Edit { set: [(field, format!("{key}.{number}").into())].into(), ..Edit::default() }
 }
 
 impl Member {
-    /// How many times it has belonged before and left; at most [`USED_MAX`] count.
+    /// Returns the number of earlier memberships, capped at [`USED_MAX`].
     pub fn memberships_before(&self) -> usize {
         self.used.len()
     }
 
-    /// How its membership ended, if it did.
+    /// Returns the leave or removal that ended the membership, if any.
     pub fn ending(&self) -> Option<&Ending> {
         match &self.standing {
             Standing::Member => None,
@@ -173,31 +171,31 @@ impl Member {
         }
     }
 
-    /// Whether it belongs now.
+    /// Whether the node is a current member.
     pub fn is_current(&self) -> bool {
         self.standing == Standing::Member
     }
 
-    /// All places where it may be found: what it said itself first, then where it was seen.
+    /// Returns the advertised addresses, followed by the observed ones.
     pub fn places(&self) -> Vec<Address> {
         let seen = self.seen.iter().copied().map(Address::Ip);
         let seen = seen.filter(|seen| !self.addresses.contains(seen));
         self.addresses.iter().cloned().chain(seen).collect()
     }
 
-    /// When it used an invitation, if ever it did.
+    /// Returns when the node first used `invite`, if it did.
     pub(super) fn came_by(&self, invite: &InviteId) -> Option<Hlc> {
         let now = self.invite.iter().map(|by| (*by, self.since));
         let uses = now.chain(self.used.iter().copied());
         uses.filter(|(by, _)| by == invite).map(|(_, since)| since).min()
     }
 
-    /// Each invitation that it used.
+    /// Returns every invitation that the node has used.
     pub(super) fn came_by_each(&self) -> BTreeSet<InviteId> {
         self.invite.into_iter().chain(self.used.iter().map(|(by, _)| *by)).collect()
     }
 
-    /// What its next admission says of the invitations that it used.
+    /// Returns the used invitations to record in the node's next admission.
     pub(super) fn used(&self) -> Vec<(InviteId, Hlc)> {
         let now = self.invite.map(|by| (by, self.since));
         let mut used: Vec<_> = self.used.iter().copied().chain(now).collect();

@@ -1,12 +1,13 @@
-//! Who belongs to the Data Center: a view of the replica's member records.
+//! The roster: cluster membership, derived from the replica's member records.
 //!
-//! A member is the document `@member/<node id>`. Its field `removed` is terminal (see
-//! [`peerage_crdt::document`]): each member's word that the node is to be out stays for ever, and
-//! [`removal`] tells when it counts. Who did something, and when, is what the change is signed with;
-//! a value says only the rest. Names are labels: where a partition let two members take one name, the member that
-//! claimed it first shows it, on every node the same, and the other member shows it with a suffix
-//! ([`precedence`]). Where a partition let more nodes in by one invitation than that admits, the
-//! nodes beyond its uses may let nobody in until they are accepted ([`acceptance`]).
+//! Each member is the document `@member/<node id>`. Its `removed` field is terminal (see
+//! [`peerage_crdt::document`]): every removal vote is kept forever, and [`removal`] decides when
+//! votes take effect. Author and time always come from the signed change, never from a field value.
+//!
+//! Names are only labels. If two members took the same name during a partition, every node gives it
+//! to the earlier claimant and adds a suffix to the other's ([`precedence`]). If an invitation was
+//! used beyond its limit during a partition, the excess nodes cannot admit others until they are
+//! accepted ([`acceptance`]).
 
 mod acceptance;
 mod decode;
@@ -49,51 +50,51 @@ pub use self::removal::{ALONE_MAX, is_objection, objection_of};
 pub use self::strangers::strangers;
 pub use peerage_types::links::ADDRESSES_MAX;
 
-/// Why a text names no member.
+/// A name or ID does not identify exactly one member.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResolveError {
-    /// Nobody has that name or id.
+    /// No node has that name or ID.
     #[error("no node is named {0:?}, and no node's id starts so")]
     Nobody(String),
-    /// The beginning of several ids.
+    /// The prefix matches several IDs.
     #[error("{text:?} is the beginning of the ids of {}", .candidates.join(", "))]
     Ambiguous {
-        /// What was asked.
+        /// The input.
         text: String,
-        /// The names of the nodes whose ids start so.
+        /// The names of the nodes whose IDs match.
         candidates: Vec<String>,
     },
 }
 
-/// The name that the record of a Data Center gives it: the latest that may be one. Any other name
-/// would spoil what it stands in, such as Join Information.
+/// Returns the latest valid name in the cluster's record. An invalid name would break whatever
+/// embeds it, such as Join Information.
 fn named(document: &Document) -> String {
     let names = document.siblings("name").filter_map(|change| change.set.get("name")?.as_str());
     names.filter_map(|name| datacenter_name(name).ok()).last().unwrap_or_default()
 }
 
-/// The Data Center's members, as one replica knows them.
+/// The cluster's members, as known to one replica.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Roster {
-    /// The Data Center's name; empty where it is not known yet.
+    /// The cluster name. Empty if not known yet.
     pub datacenter_name: String,
-    /// Each member is shared with earlier and later rosters, for most members do not change.
+    /// Entries are shared between roster versions, because most members do not change.
     members: BTreeMap<NodeId, Arc<Member>>,
-    /// The ids of the members that belong now, sorted. Many callers ask for nothing else.
+    /// The sorted IDs of the current members, cached because many callers need nothing else.
     current: Vec<NodeId>,
     invites: BTreeMap<InviteId, InviteRecord>,
 }
 
 impl Roster {
-    /// Reads the roster out of a replica.
+    /// Builds the roster from a replica.
     pub fn of(replica: &Replica) -> Self {
         let records = ["@member/", "@invite/"].map(|kind| replica.documents(kind));
         let paths = records.into_iter().flatten().map(|(path, _)| path);
         Self::default().after(replica, paths.chain([&datacenter_path()]))
     }
 
-    /// The roster after the documents at these paths have changed, as [`Roster::of`] would read it,
-    /// at the cost of reading those, and of one pass over the other members.
+    /// Returns the roster updated for changes at these paths. Equivalent to [`Roster::of`], but
+    /// only reads the changed documents and makes one pass over the other members.
     pub fn after<'p>(
         &self,
         replica: &Replica,
@@ -130,49 +131,49 @@ impl Roster {
         }
     }
 
-    /// All nodes that were ever admitted, in the order of their ids.
+    /// Returns all nodes ever admitted, ordered by ID.
     pub fn all(&self) -> impl Iterator<Item = &Member> {
         self.members.values().map(|member| &**member)
     }
 
-    /// The nodes that belong now.
+    /// Returns the current members.
     pub fn current(&self) -> impl Iterator<Item = &Member> {
         self.all().filter(|m| m.is_current())
     }
 
-    /// How many nodes belong now.
+    /// Returns the number of current members.
     pub fn count(&self) -> usize {
         self.current.len()
     }
 
-    /// The nodes that belong now, without this one.
+    /// Returns the current members other than `me`.
     pub fn others(&self, me: NodeId) -> impl Iterator<Item = NodeId> {
         self.current.iter().copied().filter(move |id| *id != me)
     }
 
-    /// What is known of a node; none for a stranger.
+    /// Returns a node's entry, or `None` if it is unknown.
     pub fn member(&self, id: &NodeId) -> Option<&Member> {
         self.members.get(id).map(|member| &**member)
     }
 
-    /// Whether a node belongs now.
+    /// Whether a node is a current member.
     pub fn is_current(&self, id: &NodeId) -> bool {
         self.current.binary_search(id).is_ok()
     }
 
-    /// The name that a node shows; the beginning of its id where it is a stranger.
+    /// Returns a node's display name, or its short ID if it is unknown.
     pub fn name_of(&self, id: &NodeId) -> String {
         self.members.get(id).map_or_else(|| id.short(), |member| member.name.clone())
     }
 
-    /// The current member that shows a name, or else one that was given it.
+    /// Returns the current member with this display name, or else one with this assigned name.
     pub fn holder_of(&self, name: &str) -> Option<&Member> {
         let given = || self.current().find(|m| one_name(&m.given_name, name));
         self.current().find(|m| one_name(&m.name, name)).or_else(given)
     }
 
-    /// The member that shows the name which `member` was given, too; `None` where `member` shows
-    /// the name itself, or does not belong.
+    /// Returns the member that won the conflict over `member`'s assigned name. `None` if `member`
+    /// has the name itself or is not a current member.
     pub fn holder_above(&self, member: &Member) -> Option<&Member> {
         let clashes = member.is_current() && member.name != member.given_name;
         clashes
@@ -180,8 +181,8 @@ impl Roster {
             .flatten()
     }
 
-    /// The member that a person means by a name, an id, or the beginning of an id. Of members that
-    /// share a name, it is the current one.
+    /// Looks up a member by name, ID or ID prefix. If several share a name, the current member
+    /// wins.
     ///
     /// # Errors
     /// [`ResolveError`].
@@ -204,17 +205,17 @@ impl Roster {
         }
     }
 
-    /// The invitations on record, in the order of their ids.
+    /// Returns the recorded invitations, ordered by ID.
     pub fn invites(&self) -> impl Iterator<Item = &InviteRecord> {
         self.invites.values()
     }
 
-    /// What is recorded of an invitation.
+    /// Returns the record of an invitation.
     pub fn invite(&self, id: &InviteId) -> Option<&InviteRecord> {
         self.invites.get(id)
     }
 
-    /// The nodes that an invitation admitted.
+    /// Returns the nodes admitted with an invitation.
     pub fn admitted_with(&self, id: &InviteId) -> impl Iterator<Item = NodeId> {
         self.members.values().filter(move |m| m.came_by(id).is_some()).map(|m| m.id)
     }

@@ -1,4 +1,4 @@
-//! The names of nodes and of Data Centers: what may be one.
+//! Validation of node and cluster names.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -6,51 +6,50 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// How long a node's name may be.
+/// Maximum length of a node name, in bytes.
 pub const NODE_NAME_BYTES_MAX: usize = 63;
 
-/// How long a Data Center's name may be, in characters.
+/// Maximum length of a cluster name, in characters.
 pub const DATACENTER_NAME_CHARS_MAX: usize = 64;
 
-/// Why a text is not a name.
+/// An invalid node or cluster name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// Not the name of a node.
+    /// Not a valid node name.
     #[error(
         "{0:?} cannot name a node: take 1 to 63 letters, digits, '-', '_' or '.', the first a \
          letter or digit, without a '.' at the end or two in a row"
     )]
     Node(String),
-    /// A name by which every host calls itself.
+    /// A loopback name such as `localhost`.
     #[error(
         "{0:?} cannot name a node: every host calls itself so; take a name that is this one's alone"
     )]
     OfEveryHost(String),
-    /// An address, or what programs read as one.
+    /// An IP address, or a string that programs parse as one.
     #[error("{0:?} cannot name a node: it reads as an address; take a name with a letter in it")]
     Address(String),
-    /// Not the name of a Data Center.
+    /// Not a valid cluster name.
     #[error(
         "{0:?} cannot name a Data Center: take 1 to 64 characters, none of them control characters"
     )]
     DataCenter(String),
 }
 
-/// The names by which every host calls itself, compared up to the first dot and without case: so
-/// `localhost.localdomain` is one, too.
+/// Loopback host names. Compared case-insensitively with the first label, so
+/// `localhost.localdomain` matches too.
 const OF_EVERY_HOST: [&str; 5] =
     ["localhost", "localhost4", "localhost6", "ip6-localhost", "ip6-loopback"];
 
-/// A node's name: unique in its Data Center, and changeable. It shows as it was given; `Web1` and
-/// `web1` are one name ([`one_name`]), as they are to DNS (RFC 4343). It may be a name of several
-/// labels (`web1.example.org`), and may have underscores, which hosts use though RFC 1123 does not
-/// allow them.
+/// A node's name: unique in its cluster, and changeable. Case is preserved but ignored in
+/// comparisons ([`one_name`]), as in DNS (RFC 4343). It may have several labels
+/// (`web1.example.org`) and underscores, which hosts use although RFC 1123 forbids them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct NodeName(String);
 
 impl NodeName {
-    /// The name as text.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -79,14 +78,14 @@ impl FromStr for NodeName {
     }
 }
 
-/// Whether a text is only numbers and dots: `ping 10` asks 0.0.0.10, and a browser reads the host
-/// of a URL in the same way.
+/// Whether `text` has only digits and dots. `ping 10` targets 0.0.0.10, and browsers parse URL
+/// hosts the same way.
 fn is_number(text: &str) -> bool {
     text.starts_with(|c: char| c.is_ascii_digit())
         && text.chars().all(|c| c.is_ascii_digit() || c == '.')
 }
 
-/// Whether two texts are one name: letters count without their case.
+/// Compares two names, ignoring ASCII case.
 pub fn one_name(one: &str, other: &str) -> bool {
     one.eq_ignore_ascii_case(other)
 }
@@ -111,7 +110,7 @@ impl fmt::Display for NodeName {
     }
 }
 
-/// Checks the name of a Data Center; blanks around it are cut.
+/// Trims and validates a cluster name.
 ///
 /// # Errors
 /// [`NameError::DataCenter`].
@@ -123,7 +122,7 @@ pub fn datacenter_name(text: &str) -> Result<String, NameError> {
     if fits { Ok(name.to_owned()) } else { Err(NameError::DataCenter(cut(text))) }
 }
 
-/// As much of a text as an error shows.
+/// Truncates a string for use in an error message.
 pub(super) fn cut(text: &str) -> String {
     text.chars().take(80).collect()
 }

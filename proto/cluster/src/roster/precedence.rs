@@ -1,35 +1,29 @@
-//! Which member shows a name that several members were given.
+//! Resolves conflicts between members that were assigned the same name.
 //!
-//! # The law
+//! # Rules
 //!
-//! A name belongs to the member with the earliest claim to it; of two claims of one moment, to the
-//! lower id. All other members show it with a suffix.
+//! A name belongs to the member with the earliest claim, with ties going to the lower ID. All
+//! others display it with a suffix. Names are compared case-insensitively.
 //!
-//! - A *membership* begins with an admission of a node that is out, and ends when the node leaves
-//!   or is removed. An admission of a node that belongs already (its first answer was lost, and it
-//!   asked again) begins no new one. Of admissions that did not know of each other the earliest
-//!   counts.
-//! - A *claim* begins when the node gets the name: with the admission that begins its membership,
-//!   or with the last renaming since. Being admitted again changes nothing about it.
-//! - A node that leaves gives up its name. When it comes back, it claims the name anew, behind the
-//!   members that took it meanwhile.
-//! - A node that takes the place of a member which is removed for it (`join --replace`) takes over
-//!   that member's claim.
+//! - A *membership* begins when a non-member is admitted, and ends when it leaves or is removed.
+//!   Readmitting a current member (it retried after a lost response) does not begin a new one. Of
+//!   concurrent admissions, the earliest counts.
+//! - A *claim* begins when the node gets the name: at the start of its membership, or at its last
+//!   rename since. Readmission does not affect it.
+//! - A node that leaves gives up its name. If it rejoins, its new claim ranks behind members that
+//!   took the name meanwhile.
+//! - A node that replaces a removed member (`join --replace`) inherits that member's claim.
 //!
-//! Two sides of a partition may both admit, rename or let go of one node. Then all nodes agree on
-//! one result once they hold the same changes, but it need not be what the node's whole history
-//! gives.
+//! Both sides of a partition may admit, rename or remove the same node. All nodes then converge on
+//! one result, but it may differ from what the node's full history would give.
 //!
-//! # What it rests on
+//! # Security
 //!
-//! No record tells a time of the past, for its writer could invent one. Each time is the stamp of
-//! the change in question, and each change is signed by its writer. So the admission of a member
-//! leaves the first one as it is, and writes another field. Only the node itself can say that it
-//! left. Only the founder lets itself in. No change supersedes an admission. And a claim begins at
-//! the earliest with the membership, which another node signed: a member that dates its own changes
-//! back gains no name by that.
-//!
-//! Names are compared without their case.
+//! No time is read from a field value, which its writer could invent. Every time is the timestamp
+//! of the signed change itself. A readmission therefore writes a separate field and leaves the
+//! first admission intact. Only a node itself can record that it left, only the founder admits
+//! itself, and no change supersedes an admission. A claim never predates the membership, which
+//! another node signed, so a member cannot win a name by backdating its changes.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -42,30 +36,31 @@ use serde_json::{Value, json};
 use super::records::{ADMITTED, AGAIN, LEFT};
 use super::{Member, Removal, Roster, Standing, one_name};
 
-/// In the value of an admission: the member whose place the node takes.
+/// The key in an admission's value that names the replaced member.
 const REPLACES: &str = "replaces";
 
-/// How many members may have had a claim one after the other.
+/// Maximum length of a chain of replacements through which a claim is inherited.
 const SUCCESSION_MAX: usize = 64;
 
-/// Since when a node has its membership and its name, or had them where it is out.
+/// The start times of a node's membership and name claim, or of its last ones if it is no longer a
+/// member.
 #[derive(Debug, Clone)]
 pub(super) struct Place<'d> {
-    /// The change that let it in.
+    /// The admitting change.
     pub(super) admission: &'d SignedChange,
-    /// What its latest admission says of invitations.
+    /// The value of the latest admission, which names the invitations used.
     pub(super) terms: Option<&'d Value>,
-    /// When it was let in last.
+    /// The time of the latest admission.
     pub(super) admitted: Stamp,
     pub(super) since: Hlc,
     pub(super) claim: Hlc,
-    /// How it left; none where it was let in since.
+    /// The node's leave, or `None` if it has been readmitted since.
     pub(super) left: Option<&'d SignedChange>,
 }
 
 impl<'d> Place<'d> {
-    /// Reads the place of a node from its record, which gives it the name `given`; none where nobody
-    /// let it in.
+    /// Reads the tenure from the record of a node whose assigned name is `given`. Returns `None` if
+    /// it was never admitted.
     pub(super) fn read(id: NodeId, document: &'d Document, given: &str) -> Option<Self> {
         let is_own = |change: &&SignedChange| change.dot.writer.node == id;
         let first = setting(document, ADMITTED).filter(|change| !is_own(change) || founds(change));
@@ -95,25 +90,26 @@ impl<'d> Place<'d> {
         })
     }
 
-    /// The member whose place the node took, as its admission says.
+    /// Returns the replaced member named in the admission.
     pub(super) fn replaces(&self) -> Option<NodeId> {
         self.admission.set.get(ADMITTED)?.get(REPLACES)?.as_str()?.parse().ok()
     }
 }
 
-/// The change that let a node in.
+/// Returns the change that admitted a node.
 pub(super) fn admission_of(node: NodeId, document: &Document) -> Option<&SignedChange> {
     Place::read(node, document, "").map(|place| place.admission)
 }
 
-/// Whether a node let itself in by founding the Data Center.
+/// Whether `admission` is the founder's self-admission that created the cluster.
 pub(super) fn founds(admission: &SignedChange) -> bool {
     let at_ms = admission.set.get(ADMITTED).and_then(|admitted| admitted["at_ms"].as_u64());
     let founded = |at_ms| DataCenterId::founded(&admission.dot.writer.node, at_ms);
     at_ms.map(founded) == Some(admission.datacenter)
 }
 
-/// The siblings of a field that set a value, and the quoted changes that do, earliest first.
+/// Returns the changes that set `field`, earliest first: its siblings, and those quoted in
+/// equivocation proofs.
 pub(super) fn setting<'d>(
     document: &'d Document,
     field: &'static str,
@@ -125,7 +121,7 @@ pub(super) fn setting<'d>(
     all.into_iter()
 }
 
-/// A name in lower case. Nearly every name is so already, and then it is not copied.
+/// Lowercases a name, without allocating if it is lowercase already.
 fn folded(name: &str) -> Cow<'_, str> {
     match name.bytes().any(|byte| byte.is_ascii_uppercase()) {
         true => name.to_ascii_lowercase().into(),
@@ -134,7 +130,7 @@ fn folded(name: &str) -> Cow<'_, str> {
 }
 
 impl Roster {
-    /// Hands the claims of members that were removed for others to those.
+    /// Transfers the name claims of replaced members to their replacements.
     pub(super) fn settle_claims(&mut self) {
         let differs = |member: &Member| {
             let claim = self.claim_of(member);
@@ -157,9 +153,9 @@ impl Roster {
         claim
     }
 
-    /// The member that was removed for this one, and whose name this one has. The node that let this
-    /// one in wrote the removal right before the admission: nobody can name a member that went
-    /// earlier, and take its claim.
+    /// Returns the member of the same name that this one replaced. The admitting node must have
+    /// written the removal immediately before the admission, so the claim of a member that was
+    /// removed earlier cannot be stolen.
     fn replaced_by(&self, member: &Member) -> Option<&Member> {
         let before = self.member(&member.replaces?)?;
         let Dot { writer, seq } = member.admission?;
@@ -180,7 +176,7 @@ impl Roster {
         let later: BTreeSet<NodeId> = later.map(|pair| pair[1].2).collect();
         let renamed = |member: &Member| {
             if later.contains(&member.id) {
-                // No name has a '~', so this one is nobody else's.
+                // Valid names never contain '~', so this one cannot collide.
                 let name = format!("{}~{}", member.given_name, member.id.short());
                 (member.name != name).then_some((member.id, name))
             } else {
@@ -194,8 +190,8 @@ impl Roster {
         }
     }
 
-    /// The admission, with the member whose place the node takes. To take over that member's claim
-    /// too, it has to be written in one commit with the removal of that member, right behind it.
+    /// Marks an admission as replacing a member. To inherit that member's claim, it must be written
+    /// directly after the member's removal, in the same commit.
     pub fn in_place_of(replaced: &NodeId, mut admission: Edit) -> Edit {
         if let Some(admitted) = admission.set.get_mut(ADMITTED) {
             admitted[REPLACES] = json!(replaced);
@@ -237,8 +233,7 @@ mod tests {
         Roster::of(replica).holder_of(name).map(|member| member.id)
     }
 
-    /// A joiner's first answer was lost, and the seed that it asked next had not heard of its
-    /// admission.
+    /// A joiner's first response is lost, and the next seed does not know of its admission.
     #[test]
     fn one_admitted_again_by_a_seed_that_had_not_heard_of_it_keeps_its_place() {
         let (mut a, mut b, mut c) = (replica(1), replica(2), replica(9));
@@ -251,8 +246,8 @@ mod tests {
         assert_eq!(holder(&c, "web"), Some(id(3)));
     }
 
-    /// A node left, and another node took its name. Then a member that had not heard of the leaving
-    /// admitted the first node again.
+    /// A node leaves and another takes its name. A member that does not know of the leave then
+    /// readmits the first node.
     #[test]
     fn one_that_left_gave_its_name_free_whatever_its_next_admitter_knew() {
         let (mut a, mut b) = (replica(1), replica(2));
@@ -265,8 +260,8 @@ mod tests {
         assert_eq!(holder(&a, "web"), Some(id(4)));
     }
 
-    /// The oldest member was renamed to a name that the other side had given to a newcomer before,
-    /// and showed it.
+    /// The oldest member is renamed to a name that the other side of a partition has already given
+    /// to a new node.
     #[test]
     fn who_is_renamed_claims_its_name_from_then_on_however_old_a_member_it_is() {
         let (mut a, mut b) = (replica(1), replica(2));
@@ -281,8 +276,7 @@ mod tests {
         assert_eq!(holder(&a, "web"), Some(id(4)), "being admitted again changes nothing");
     }
 
-    /// A host that was installed anew took over its old name, and lost it to a member that had
-    /// always had to show it with a suffix.
+    /// A reinstalled host must not lose its name to a member that lost the original conflict.
     #[test]
     fn who_takes_the_place_of_a_removed_member_takes_over_its_claim() {
         let mut a = replica(1);
@@ -303,8 +297,8 @@ mod tests {
         let _ = replica.write_all(edits, actor, 1, now).expect("within the bounds");
     }
 
-    /// A host that was owned let a node of its own in as if it took the place of a member that was
-    /// gone long since, and the node took the name from the member that had it by then.
+    /// A compromised host admits a node as the replacement of a member that was removed long ago.
+    /// That must not take the name from its current holder.
     #[test]
     fn who_names_a_member_that_went_earlier_takes_no_claim_over() {
         let mut a = replica(1);
@@ -317,8 +311,8 @@ mod tests {
         assert_eq!(holder(&a, "web"), Some(id(4)));
     }
 
-    /// An admission told since when its node had belonged and claimed its name. A member that was
-    /// taken over invented both, for a node of its own, and for itself.
+    /// A compromised member invents membership and claim times in an admission's value, for its own
+    /// node and for itself.
     #[test]
     fn a_time_that_a_record_tells_wins_no_name() {
         let mut a = replica(1);
@@ -330,7 +324,7 @@ mod tests {
             edit.set.insert(ADMITTED.parse().unwrap(), early.clone());
             write(&mut a, &member_path(&id(n)), edit, 3000);
         }
-        // Node 5 dates its own name back to before it was let in, and lets itself in anew.
+        // Node 5 backdates its name to before its admission, and readmits itself.
         let again = Roster::default().admission(&id(5), &"web".parse().unwrap(), &[], None, 1);
         let mut own = replica(5);
         let backdated = write(&mut own, &member_path(&id(5)), again, 1);
@@ -339,8 +333,8 @@ mod tests {
         assert_eq!(Roster::of(&a).member(&id(5)).unwrap().admitted_by, id(1));
     }
 
-    /// The law as the module's doc says it, read off the whole history of a node in the order of its
-    /// stamps: since when it belongs, its name, and since when it claims that.
+    /// Reference model of the module's rules. Replays a node's full history in timestamp order and
+    /// returns its membership start, name and claim.
     fn by_the_law<'a>(
         changes: impl Iterator<Item = &'a SignedChange>,
     ) -> Option<(Hlc, String, Hlc)> {
@@ -364,8 +358,8 @@ mod tests {
     }
 
     proptest! {
-        /// Three nodes with two names are admitted, leave and are renamed on two nodes that hear of
-        /// each other now and then.
+        /// Three nodes with two names are admitted, leave and are renamed on two replicas that sync
+        /// occasionally.
         #[test]
         fn who_shows_a_name_is_by_the_law_and_the_same_on_all(
             steps in prop::collection::vec((0..5u8, 3..6u8, 0..2usize, any::<bool>()), 1..24),
@@ -381,7 +375,7 @@ mod tests {
                 let knows = known.is_some();
 
                 let edit = match what {
-                    // A node that belongs already keeps its name.
+                    // A current member keeps its name.
                     0 | 1 => {
                         let asks = if n == 5 { "db" } else { "web" };
                         let name = known.map_or(asks, |member| member.given_name.as_str());
@@ -396,8 +390,7 @@ mod tests {
                         Roster::renaming(&name.parse().unwrap())
                     }
                     _ => {
-                        // Only this side hears the changes, so that the other side does not know
-                        // them for a while.
+                        // Sync only this side, so that the other lags behind.
                         for change in &all[told[side]..] {
                             merge(&mut sides[side], change.clone());
                         }
@@ -417,8 +410,8 @@ mod tests {
             }
             let [one, other] = sides.each_ref().map(Roster::of);
             prop_assert_eq!(&one, &other);
-            // Where two sides admit or rename one node without hearing of each other, all agree, as
-            // above, but not always on what its whole history says.
+            // If both sides concurrently admit or rename one node, they converge (checked above),
+            // but not always on the model's result.
             let is_crossed = |n: u8| {
                 let of_it = || all.iter().filter(|change| change.path == member_path(&id(n)));
                 let with = |field| of_it().filter(|change| change.set.contains_key(field)).count();

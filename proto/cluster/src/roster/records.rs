@@ -1,4 +1,4 @@
-//! The records that the roster is made of: the path of each, and what is written to it.
+//! Paths of the roster's records, and the edits that are written to them.
 
 use std::net::SocketAddr;
 
@@ -10,43 +10,43 @@ use serde_json::{Value, json};
 use super::member::SEEN_MAX;
 use super::{Member, NodeName, Roster};
 
-/// The fields of a member's record by which it is let in: the first begins a membership, the second
-/// says that a node which belonged was let in again.
+/// Admission fields of a member's record: `admitted` begins a membership, and `again` readmits a
+/// current member.
 pub(super) const ADMITTED: &str = "admitted";
 pub(super) const AGAIN: &str = "again";
 
-/// The field in which a node says that it leaves.
+/// The field in which a node records its leave.
 pub(super) const LEFT: &str = "left";
 
-/// The record of the Data Center itself.
+/// Returns the path of the cluster's own record.
 pub fn datacenter_path() -> Path {
     "@datacenter".parse().expect("the path is well-formed")
 }
 
-/// The record of a member.
+/// Returns the path of a member's record.
 pub fn member_path(id: &NodeId) -> Path {
     Path::of_member(id)
 }
 
-/// The record of an invitation.
+/// Returns the path of an invitation's record.
 pub fn invite_path(id: &InviteId) -> Path {
     format!("@invite/{id}").parse().expect("an id in hex is a well-formed part of a path")
 }
 
-/// The writes that the roster is made of, each for the path that its comment names.
+/// Edits to the roster's records. Each doc names the path to write it to.
 impl Roster {
-    /// The founding of a Data Center: for [`datacenter_path`].
+    /// Returns the edit that creates a cluster, for [`datacenter_path`].
     pub fn founding(name: &str, at_ms: u64) -> Edit {
         edit([("name", json!(name)), ("founded_ms", json!(at_ms))])
     }
 
-    /// Another name for the Data Center: for [`datacenter_path`].
+    /// Returns the edit that renames the cluster, for [`datacenter_path`].
     pub fn calling(name: &str) -> Edit {
         edit([("name", json!(name))])
     }
 
-    /// The admission of a node: for [`member_path`]. A node that left before comes back by it. A node
-    /// that belongs already keeps its name and its place.
+    /// Returns the edit that admits a node, for [`member_path`]. A node that left rejoins with it;
+    /// a current member keeps its name and seniority.
     pub fn admission(
         &self,
         id: &NodeId,
@@ -68,8 +68,7 @@ impl Roster {
         edit([("name", json!(name)), addresses, (ADMITTED, admitted)])
     }
 
-    /// Adds to an admission the addresses at which the node answered, beside those that it told.
-    /// They replace those of an earlier admission.
+    /// Adds the node's observed addresses to an admission, replacing those of an earlier one.
     pub fn seen_at(&self, id: &NodeId, seen: &[SocketAddr], mut admission: Edit) -> Edit {
         let seen: Vec<String> = seen.iter().take(SEEN_MAX).map(SocketAddr::to_string).collect();
         if !seen.is_empty() {
@@ -80,18 +79,18 @@ impl Roster {
         admission
     }
 
-    /// The leaving of a node by its own will, which only the node itself can say: for
-    /// [`member_path`].
+    /// Returns the edit for a voluntary leave, for [`member_path`]. It counts only if the node
+    /// itself writes it.
     pub fn leaving(at_ms: u64) -> Edit {
         edit([(LEFT, json!(at_ms))])
     }
 
-    /// Another name: for [`member_path`].
+    /// Returns the edit that renames a member, for [`member_path`].
     pub fn renaming(name: &NodeName) -> Edit {
         edit([("name", json!(name))])
     }
 
-    /// Other addresses, the best first: for [`member_path`].
+    /// Returns the edit that sets a member's addresses, best first, for [`member_path`].
     pub fn addressing(addresses: &[Address]) -> Edit {
         edit([("addresses", json!(addresses))])
     }
@@ -106,8 +105,7 @@ pub(super) fn field(name: &'static str) -> Field {
     name.parse().expect("the roster's own field names are well-formed")
 }
 
-/// The node whose record is at a path; an id can be written in several ways, and only one of them
-/// counts.
+/// Returns the node whose record is at `path`. Only the canonical spelling of the ID is accepted.
 pub(super) fn member_at(path: &Path) -> Option<NodeId> {
     let id = path.as_str().strip_prefix("@member/")?.parse().ok()?;
     (*path == member_path(&id)).then_some(id)

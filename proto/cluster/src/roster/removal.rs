@@ -1,36 +1,33 @@
-//! When the removal of a node counts.
+//! Decides when the removal of a node takes effect.
 //!
-//! # The law
+//! # Rules
 //!
-//! Once removed, a node is out for good. But one member that was taken over must not put out the
-//! others by itself:
+//! Removal is permanent, but a single compromised member must not be able to remove all the others:
 //!
-//! - Each member numbers the removals that it writes. Those with the numbers 1 to [`ALONE_MAX`]
-//!   count at once, unless it has given the same number to two nodes.
-//! - Any other removal counts unless the node *objects*: it says in its own record, signed by
-//!   itself, that it is there. Then the removal waits for a second member's word, without a time
-//!   limit, and the node belongs meanwhile.
-//! - The words of two members count, whatever the node says, and so does a node's own.
+//! - Each member numbers its removal votes. Numbers 1 to [`ALONE_MAX`] take effect immediately,
+//!   unless the member used the same number for two nodes.
+//! - Any other removal takes effect unless the node *refutes* it with a signed write to its own
+//!   record. The node then stays a member until a second member votes, with no time limit.
+//! - Two members' votes, or the node's own, take effect despite a refutation.
 //!
-//! A node that is gone does not object, so the last member alone can clear out all the others. An
-//! objection stays for ever, and only the node itself can write it: a member that was taken over could
-//! else take it away again and again. So where a node had objected before it went, a second member has
-//! to say that it is to be out.
+//! A node that is gone cannot refute, so the last remaining member can remove all the others. A
+//! refutation is permanent and only the node itself can write it; otherwise a compromised member
+//! could keep erasing it. A node that refuted before it went away therefore needs a second vote.
 //!
-//! # What is final, and when
+//! # Finality
 //!
-//! A removal is *final* once it counts whatever the node says. All of it follows from the records,
-//! in whatever order they came, and from no time, which a writer could invent. What is final stays
-//! so, with one exception: a member that gives a number once more gives up its first word of that
-//! number, and the node that it had removed may object. Such a member could let the same host in
-//! under another key just as well. The word of a second member rules out both.
+//! A removal is *final* once it cannot be refuted. This follows from the records alone, independent
+//! of delivery order and of timestamps, which a writer could invent. There is one exception to
+//! finality: a member that reuses a number forfeits its first vote with that number, and the node
+//! that it removed may refute. Such a member could just as well admit the same host under a new
+//! key. A second member's vote rules out both.
 //!
-//! A member could tell each node only of that node's own removal, always with the number 1. So a
-//! node that hears of its removal by one member exchanges what it knows with the others before it
-//! puts itself aside.
+//! A member could show each node only that node's own removal, always with number 1. A node that
+//! learns of its removal by a single member therefore syncs with the others before it archives its
+//! data.
 //!
-//! Only a node that was admitted has a word. A member that lets in nodes of its own has theirs, too;
-//! but each of them is told as `joined`, and is among the members.
+//! Only admitted nodes can vote. A member that admits nodes of its own gains their votes, but each
+//! is reported as `joined` and appears in the member list.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,20 +39,20 @@ use super::precedence::{admission_of, setting};
 use super::records::{edit, member_at};
 use super::{Ending, Member, Removal, Roster, Standing, member_path};
 
-/// How many nodes a member can put out alone, though they object.
+/// Number of nodes that one member can remove on its own, even if they refute.
 pub const ALONE_MAX: u64 = 3;
 
-/// How many members' words make a removal final.
+/// Number of votes that make a removal final.
 const WORDS: usize = 2;
 
-/// The fields of a member's record.
+/// The member record field that holds removal votes.
 const REMOVED: &str = "removed";
-/// The node revokes its removal. This field is terminal, as the removal is
-/// ([`peerage_crdt::document`]): every word stays.
+/// The field in which a node refutes its removal. Like the removal field it is terminal
+/// ([`peerage_crdt::document`]): every write is kept.
 const OBJECTS: &str = "revoked";
 
 impl Removal {
-    /// The removals of a node on record, one of each member that wrote any, earliest first.
+    /// Returns the recorded votes to remove a node, one per voter, earliest first.
     pub(super) fn all(document: &Document) -> Vec<Self> {
         let mut words = BTreeMap::new();
         for change in setting(document, REMOVED) {
@@ -68,7 +65,7 @@ impl Removal {
         removals
     }
 
-    /// Its writer with each of its numbers by which one word is enough.
+    /// Returns (voter, number) for each of this vote's numbers that suffices on its own.
     fn given(&self) -> impl Iterator<Item = (NodeId, u64)> {
         self.numbers.range(1..=ALONE_MAX).map(|number| (self.asked.by, *number))
     }
@@ -78,41 +75,40 @@ fn number(removal: &SignedChange) -> Option<u64> {
     removal.set.get(REMOVED)?.get("number")?.as_u64()
 }
 
-/// Whether a node says in its own record that it objects to its removal.
+/// Whether a node has refuted its removal in its own record.
 pub(super) fn objects(id: NodeId, document: &Document) -> bool {
     setting(document, OBJECTS).any(|change| change.dot.writer.node == id)
 }
 
-/// Whether a change asks for the removal of a node.
+/// Whether a change is a vote to remove a node.
 pub(super) fn is_removal(change: &SignedChange) -> bool {
     member_at(&change.path).is_some() && change.set.contains_key(REMOVED)
 }
 
-/// Whether a change is its writer's own objection to its removal.
+/// Whether a change is its writer's refutation of its own removal.
 pub fn is_objection(change: &SignedChange) -> bool {
     change.set.contains_key(OBJECTS) && change.path == member_path(&change.dot.writer.node)
 }
 
-/// The objection of a node to its removal, if there is one.
+/// Returns a node's refutation of its removal, if any.
 pub fn objection_of(replica: &Replica, node: &NodeId) -> Option<SignedChange> {
     let document = replica.document(&member_path(node))?;
     setting(document, OBJECTS).find(|change| change.dot.writer.node == *node).cloned()
 }
 
 impl Member {
-    /// Who asked to remove it, while that waits for a second member's word: the node objects, and
-    /// belongs.
+    /// Returns who requested a removal that the node has refuted and that awaits a second vote.
     pub fn asked_out(&self) -> Option<&Ending> {
         self.removals.first().filter(|_| self.is_current()).map(|removal| &removal.asked)
     }
 
-    /// Whether it is out only as long as it does not object.
+    /// Whether the node is removed but could still refute that.
     pub fn may_object(&self) -> bool {
         matches!(self.standing, Standing::Removed(_)) && !self.is_final
     }
 
-    /// The only member that removed it, if it is another one. Others may know more of that member's
-    /// removals.
+    /// Returns the sole voter, unless that is the node itself. Other nodes may know of more
+    /// removals by that member.
     pub fn removed_alone_by(&self) -> Option<NodeId> {
         match &self.removals[..] {
             [removal] if removal.asked.by != self.id => Some(removal.asked.by),
@@ -120,27 +116,27 @@ impl Member {
         }
     }
 
-    /// Whether a member has asked to remove it.
+    /// Whether `node` has voted to remove this member.
     pub fn was_asked_out_by(&self, node: &NodeId) -> bool {
         self.removals.iter().any(|removal| removal.asked.by == *node)
     }
 }
 
 impl Roster {
-    /// The removal of a node by the member `by`, or that member's word for a removal that waits: for the
-    /// [`member_path`] of that node.
+    /// Returns the edit by which the member `by` votes to remove a node, for that node's
+    /// [`member_path`]. Also seconds a pending removal.
     pub fn removal(&self, by: NodeId, at_ms: u64) -> Edit {
         let earlier = self.all().filter(|member| member.was_asked_out_by(&by)).count();
-        // The time makes the words of two members differ, so that both are written.
+        // The time makes two members' votes differ, so that both are written.
         edit([(REMOVED, json!({"number": earlier + 1, "at_ms": at_ms}))])
     }
 
-    /// A node's own word against its removal: for [`member_path`].
+    /// Returns the edit by which a node refutes its removal, for [`member_path`].
     pub fn objecting(at_ms: u64) -> Edit {
         edit([(OBJECTS, json!(at_ms))])
     }
 
-    /// Finds out which removals count, and how each node stands.
+    /// Evaluates the removal votes and updates each node's status.
     pub(super) fn settle_removals(&mut self) {
         let mut given: BTreeMap<(NodeId, u64), usize> = BTreeMap::new();
         for number in self.all().flat_map(|member| &member.removals).flat_map(Removal::given) {
@@ -172,13 +168,13 @@ impl Roster {
     }
 }
 
-/// The changes by which a node was removed, so that whoever merges them finds the same: the words of
-/// as many members as are needed, each behind the admission of the member. Where one member's word is
-/// not enough because it gave the number twice, the other removal of that number comes first.
+/// Returns the changes that prove a node's removal: as many votes as are needed, each preceded by
+/// the voter's admission. If a vote is insufficient because its number was reused, the other
+/// removal with that number comes first.
 pub(super) fn evidence(replica: &Replica, roster: &Roster, member: &Member) -> Vec<SignedChange> {
     let mut others = roster.all().filter(|other| other.id != member.id && !member.is_final);
     let record = |node: &NodeId| replica.document(&member_path(node));
-    // Where a member has said it several times, the change with the lowest number is shown.
+    // Of several votes by one member, use the one with the lowest number.
     let change_of = |node: &NodeId, removal: &Removal| {
         let said = setting(record(node)?, REMOVED)
             .filter(|change| change.dot.writer.node == removal.asked.by);
@@ -246,8 +242,8 @@ mod tests {
         assert!(Roster::of(&a).events_since(&before).iter().any(removed));
     }
 
-    /// The member that was taken over gave each removal the number 1, and dated each back to before
-    /// the last one.
+    /// A compromised member gives every removal number 1, and backdates each to before the previous
+    /// one.
     #[test]
     fn a_member_that_counts_wrong_puts_out_nobody_that_objects() {
         let mut a = fleet(6);
@@ -269,7 +265,7 @@ mod tests {
         assert_eq!(current(&a), [1]);
     }
 
-    /// A member that was taken over took the objections of others away as often as they objected.
+    /// A compromised member must not be able to erase other nodes' refutations.
     #[test]
     fn nobody_takes_away_what_a_node_says_against_its_removal() {
         let mut a = fleet(6);
@@ -284,13 +280,13 @@ mod tests {
         let now = Now { mono: Duration::ZERO, wall_ms: 300 };
         let _ = a.write(&path, Edit { unset, ..Edit::default() }, actor, 1, now);
         assert_eq!(current(&a), [1, 5, 6]);
-        // Nor does another word in its place.
+        // Nor can it be overwritten.
         write(&mut a, &path, Roster::objecting(400), 400);
         remove(&mut a, 5, 1, 500);
         assert_eq!(current(&a), [1, 5, 6]);
     }
 
-    /// A member that was taken over signed with keys that it had made up.
+    /// A compromised member votes with invented keys.
     #[test]
     fn who_was_never_admitted_has_no_word() {
         let mut a = fleet(4);
@@ -301,8 +297,7 @@ mod tests {
         assert_eq!(current(&a), [1, 2, 3, 4]);
     }
 
-    /// A node that was away hears of its removal from the change that says so, and not yet of the
-    /// others by the same member.
+    /// A returning node receives the proof of its removal before the same member's other removals.
     #[test]
     fn who_is_shown_its_removal_finds_the_same_as_who_shows_it() {
         let mut a = fleet(8);
@@ -322,9 +317,9 @@ mod tests {
     }
 
     proptest! {
-        /// Two members remove nodes, which object, and one of the members counts wrong at times. In
-        /// whatever order the changes come, all find the same nodes out; what an honest member
-        /// removed with its first numbers, or both removed, is out in every view that holds it.
+        /// Two members remove nodes that refute, and one member sometimes misnumbers its votes. All
+        /// delivery orders converge. A removal under an honest member's first numbers, or by both
+        /// members, holds in every view that contains it.
         #[test]
         fn all_find_the_same_nodes_out_and_what_is_final_stays_so(
             deeds in prop::collection::vec((0..3u8, 3..11u8, any::<bool>()), 1..30),

@@ -1,6 +1,7 @@
-//! Keys that no member let in. A member that was taken over can make up such keys, sign with them, and have
-//! them let each other in. Nodes take these changes as all others that a member brings, or they could come to
-//! differ. So they are listed and taken back together with the deeds of a node.
+//! Finds keys that no member admitted. A compromised member can invent keys, sign with them, and
+//! have them admit each other. Nodes accept these changes like any others from a member, because
+//! they could diverge otherwise. The changes are therefore listed and reverted together with a
+//! node's audit log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +11,8 @@ use peerage_types::id::NodeId;
 use super::precedence::{founds, setting};
 use super::records::{ADMITTED, AGAIN, member_at};
 
-/// The keys that have signed changes, and from which no chain of admissions leads to the founder. None where
-/// this node's own chain is not complete here: then it cannot tell.
+/// Returns the signing keys that have no admission chain to the founder. Empty if this node's own
+/// chain is incomplete, because the result would be unreliable.
 pub fn strangers(replica: &Replica) -> BTreeSet<NodeId> {
     let (mut admitted_by, mut next) = (BTreeMap::<NodeId, Vec<NodeId>>::new(), Vec::new());
     for (path, document) in replica.documents("@member/") {

@@ -1,4 +1,4 @@
-//! Which nodes belong, as changes of member records come in.
+//! Tests of how membership follows changes to member records.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::invitation::{Invitation, Terms};
 
 const INVITE: InviteId = InviteId([7; 32]);
 
-/// An invitation for so many nodes.
+/// Returns an invitation with a limit of `uses`.
 pub(super) fn invitation(issuer: &Keypair, invite: InviteId, uses: u32) -> Invitation {
     let terms = Terms {
         datacenter: datacenter(),
@@ -33,7 +33,7 @@ pub(super) fn invitation(issuer: &Keypair, invite: InviteId, uses: u32) -> Invit
     Invitation::issue(terms, issuer)
 }
 
-/// The Data Center that the node 1 founded, by an admission of the time 1.
+/// Returns the ID of the cluster that node 1 created at time 1.
 fn datacenter() -> DataCenterId {
     DataCenterId::founded(&Keypair::from_seed([1; 32]).node_id(), 1)
 }
@@ -46,7 +46,7 @@ pub(super) fn id(n: u8) -> NodeId {
     Keypair::from_seed([n; 32]).node_id()
 }
 
-/// A Data Center of so many nodes, from 1 on.
+/// Returns the replica of a cluster with members 1 to `nodes`.
 pub(super) fn fleet(nodes: u8) -> Replica {
     let mut a = replica(1);
     for n in 1..=nodes {
@@ -64,7 +64,7 @@ pub(super) fn write(replica: &mut Replica, path: &Path, edit: Edit, wall_ms: u64
     written.change.expect("says something new")
 }
 
-/// Writes as another node, which knows what this replica holds.
+/// Writes as node `n`, with this replica's records as its causal context.
 pub(super) fn write_as(
     replica: &mut Replica,
     n: u8,
@@ -83,7 +83,7 @@ pub(super) fn write_as(
     }
     let actor = Actor { who: "root".into(), via: "test".into() };
     let now = Now { mono: Duration::ZERO, wall_ms };
-    // Each such write is by another process, so no two take one number.
+    // Each write uses a new incarnation, so that sequence numbers do not collide.
     let incarnation = u64::from(n) << 32 | wall_ms;
     let (written, _) = own.write(path, edit, actor, incarnation, now).expect("within the bounds");
     let change = written.change.expect("says something new");
@@ -120,7 +120,7 @@ fn of_two_admitted_under_one_name_the_earlier_keeps_it_everywhere() {
     assert_eq!(roster.current().filter(|m| m.name.starts_with("pve-3~")).count(), 1);
 }
 
-/// What a joiner says of itself must not erase the addresses at which others found it.
+/// A node's advertised addresses must not erase its observed ones.
 #[test]
 fn where_a_member_was_seen_stays_until_it_is_admitted_again() {
     let mut a = replica(1);
@@ -173,8 +173,8 @@ fn names_that_differ_in_case_only_are_one_name() {
 }
 
 proptest! {
-    /// Each step is of one of five nodes with one of two names, so that names clash and are
-    /// free again.
+    /// Each step affects one of five nodes and one of two names, so that name conflicts arise and
+    /// clear.
     #[test]
     fn a_roster_that_follows_each_change_is_the_one_that_reads_all(
         steps in prop::collection::vec((0..8u8, 3..8u8, 0..3usize), 1..30),
@@ -226,7 +226,7 @@ proptest! {
     }
 }
 
-/// The seed's answer was lost, and the joiner asked again: that must not cost the joiner its name.
+/// A joiner that retries after a lost response must not lose its name.
 #[test]
 fn a_member_that_is_admitted_again_keeps_its_place_among_those_of_its_name() {
     let mut a = replica(1);
@@ -243,7 +243,7 @@ fn a_member_that_is_admitted_again_keeps_its_place_among_those_of_its_name() {
     assert_eq!(roster.holder_above(roster.member(&first).unwrap()), None);
 }
 
-/// A node's name was free while the node was away: a member that took it then keeps it.
+/// A member that took a node's name after it left keeps that name.
 #[test]
 fn a_node_that_left_and_came_back_takes_its_place_behind_those_who_stayed() {
     let mut a = replica(1);
@@ -297,7 +297,7 @@ fn a_node_admitted_again_by_one_who_had_not_heard_that_it_left_is_back() {
     assert!(Roster::of(&a).is_current(&id) && Roster::of(&b).is_current(&id));
 }
 
-/// A newer version keeps more about a member than this one can read.
+/// A newer version may store member fields that this one does not know.
 #[test]
 fn a_field_of_a_newer_version_in_a_members_record_outlives_every_edit() {
     let mut a = replica(1);

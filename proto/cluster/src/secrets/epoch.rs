@@ -1,4 +1,4 @@
-//! Epochs, as a replica holds them: `@epoch/<id>` with one field `key:<node id>` for each node that has
+//! Key epochs in the replica: `@epoch/<id>`, with one field `key:<node id>` for each node that has
 //! the key.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,32 +12,33 @@ use serde_json::Value;
 
 use crate::roster::{Member, Roster};
 
-/// The field that tells how many memberships had ended when the epoch was made, as its maker knew.
+/// The field with the number of ended memberships that the epoch's creator knew of.
 const ENDED: &str = "ended";
 
-/// From how many epochs on only those count that a value needs: a member can make any number.
+/// Number of epochs above which only those in use by a value are considered, because a member can
+/// create any number.
 const EPOCHS_PLAIN: usize = 16;
 
-/// How many memberships have ended, those of nodes that came back included. This never falls.
+/// Counts ended memberships, including those of nodes that rejoined. The count never decreases.
 fn ended(roster: &Roster) -> u64 {
     let ended = |member: &Member| member.memberships_before() + usize::from(!member.is_current());
     roster.all().map(ended).sum::<usize>() as u64
 }
 
-/// Whether a document is an epoch.
+/// Whether `path` is an epoch record.
 pub fn is_epoch(path: &Path) -> bool {
     path.as_str().starts_with(ROOT)
 }
 
-/// An epoch.
+/// A view of one epoch record.
 struct Epoch<'r> {
     id: EpochId,
     document: &'r Document,
 }
 
 impl Epoch<'_> {
-    /// The nodes that may have the key: those for which it was wrapped, and those that wrapped it. All
-    /// changes that are kept count, so that nobody hides by a later one; but only nodes that were ever let in.
+    /// Returns the ever-admitted nodes that may have the key: those it was wrapped for, and those
+    /// that wrapped it. All retained history counts, so a node cannot hide by overwriting a change.
     fn holders(&self, roster: &Roster) -> BTreeSet<NodeId> {
         let changes = || self.document.history().map(|(change, _)| change);
         let named = changes().flat_map(|change| change.set.keys());
@@ -46,8 +47,8 @@ impl Epoch<'_> {
         nodes.filter(|node| roster.member(node).is_some()).collect()
     }
 
-    /// Whether new secrets may be sealed with it: whoever made it knew of all nodes that are gone, and it was
-    /// open to none of them.
+    /// Whether the epoch may seal new secrets: its creator knew of all former members, and none of
+    /// them had the key.
     fn is_current(&self, replica: &Replica, roster: &Roster) -> bool {
         let me = replica.node_id();
         let may = |node: &NodeId| *node == me || is_trusted(roster, node);
@@ -60,7 +61,7 @@ impl Epoch<'_> {
         self.document.value(key_field(node).as_str()).is_some()
     }
 
-    /// The key, if it was wrapped for this node.
+    /// Returns the key, if it was wrapped for this node.
     fn key(&self, replica: &Replica) -> Option<EpochKey> {
         epoch_key(replica, &self.id, self.document)
     }
@@ -72,13 +73,13 @@ fn epochs(replica: &Replica) -> impl Iterator<Item = Epoch<'_>> {
     })
 }
 
-/// Whether a node may have the keys of secrets: a member that let in no more than it was invited for.
+/// Whether a node may receive epoch keys: it is a current member and not unaccepted.
 fn is_trusted(roster: &Roster, node: &NodeId) -> bool {
     let is_accepted = |member: &Member| roster.why_unaccepted(member).is_none();
     roster.member(node).is_some_and(|member| member.is_current() && is_accepted(member))
 }
 
-/// Seals values, and makes an epoch where it needs one.
+/// Seals values, creating a new epoch if necessary.
 pub struct Sealer<'r> {
     replica: &'r Replica,
     roster: &'r Roster,
@@ -87,7 +88,7 @@ pub struct Sealer<'r> {
 }
 
 impl<'r> Sealer<'r> {
-    /// A sealer for one commit.
+    /// Creates a sealer for one commit.
     pub fn new(replica: &'r Replica, roster: &'r Roster) -> Self {
         Self { replica, roster, key: None, made: None }
     }
@@ -111,7 +112,7 @@ impl<'r> Sealer<'r> {
         sealed
     }
 
-    /// The epoch that was made, to be written in the same commit.
+    /// Returns the newly created epoch, if any. It must be written in the same commit.
     pub fn made(self) -> Option<(Path, Edit)> {
         self.made
     }
@@ -139,7 +140,7 @@ impl<'r> Sealer<'r> {
     }
 }
 
-/// A key that a member lacks, and that this node can wrap for it.
+/// An epoch key that a member lacks and that this node can wrap for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Wrap {
     /// The epoch.
@@ -148,18 +149,18 @@ pub struct Wrap {
     pub node: NodeId,
 }
 
-/// A view of the epochs that tells whether any has changed.
+/// A fingerprint of the epoch records, for detecting changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Epochs(BTreeMap<Path, String>);
 
 impl Epochs {
-    /// Reads it out of a replica.
+    /// Builds the fingerprint from a replica.
     pub fn of(replica: &Replica) -> Self {
         let tag = |(path, document): (&Path, &Document)| (path.clone(), document.tag());
         Self(replica.kept_documents(ROOT).map(tag).collect())
     }
 
-    /// The view after the documents at these paths have changed.
+    /// Returns the fingerprint updated for changes at these paths.
     #[must_use]
     pub fn after<'p>(&self, replica: &Replica, changed: impl Iterator<Item = &'p Path>) -> Self {
         let mut epochs = self.clone();
@@ -178,7 +179,7 @@ pub fn are_used(replica: &Replica) -> bool {
     epochs(replica).next().is_some() || replica.documents(Path::CERT_RECORDS).next().is_some()
 }
 
-/// The epochs that matter.
+/// Returns the epochs whose keys members need.
 fn needed(replica: &Replica) -> Vec<Epoch<'_>> {
     let mut all: Vec<Epoch<'_>> = epochs(replica).collect();
     if all.len() > EPOCHS_PLAIN {
@@ -190,7 +191,7 @@ fn needed(replica: &Replica) -> Vec<Epoch<'_>> {
     all
 }
 
-/// The keys that members lack and that this node has, each with the nodes that have it.
+/// Returns the keys that this node has and other members lack, each with its current holders.
 pub fn missing(replica: &Replica, roster: &Roster) -> Vec<(Wrap, BTreeSet<NodeId>)> {
     let mut missing = Vec::new();
     for epoch in needed(replica) {
@@ -208,7 +209,7 @@ pub fn missing(replica: &Replica, roster: &Roster) -> Vec<(Wrap, BTreeSet<NodeId
     missing
 }
 
-/// A key that is to be wrapped. That takes a while, so it is done apart from the replica.
+/// A pending key wrap. Wrapping is slow, so it runs without access to the replica.
 #[derive(Debug)]
 pub struct Wrapping {
     datacenter: DataCenterId,
@@ -218,14 +219,15 @@ pub struct Wrapping {
 }
 
 impl Wrapping {
-    /// The epoch, and the field with the wrapped key; `None` where what the member published is no key.
+    /// Wraps the key and returns the path, field and value to write. `None` if the member's
+    /// published key is invalid.
     pub fn wrapped(&self, rng: &mut impl CryptoRng) -> Option<(Path, Field, Value)> {
         let wrap = self.key.wrap(self.datacenter, &self.node, &self.to, rng)?;
         Some((epoch_path(&self.key.id()), key_field(&self.node), wrap.into()))
     }
 }
 
-/// What wraps the keys that members lack.
+/// Prepares the jobs that wrap the given missing keys.
 pub fn wrapping(replica: &Replica, roster: &Roster, wraps: &BTreeSet<Wrap>) -> Vec<Wrapping> {
     let datacenter = replica.datacenter();
     let wrapping = |Wrap { epoch: id, node }: &Wrap| {
@@ -236,8 +238,9 @@ pub fn wrapping(replica: &Replica, roster: &Roster, wraps: &BTreeSet<Wrap>) -> V
     wraps.iter().filter_map(wrapping).collect()
 }
 
-/// What mends this node's own keys, where a member wrote something else in their place: it writes them
-/// again, or takes what does not open away, so that others give it the key anew.
+/// Returns edits that repair this node's wrapped keys after another member overwrote them. A key is
+/// rewritten if it is still known; otherwise the bad value is removed so that other members wrap it
+/// again.
 pub fn mending(replica: &Replica, rng: &mut impl CryptoRng) -> Vec<(Path, Edit)> {
     let (me, ring, datacenter) = (replica.node_id(), replica.keyring(), replica.datacenter());
     let field = key_field(&me);
@@ -259,18 +262,19 @@ pub fn mending(replica: &Replica, rng: &mut impl CryptoRng) -> Vec<(Path, Edit)>
     edits
 }
 
-/// A secret that somebody has to set anew.
+/// A secret that must be replaced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Exposed {
     /// The document.
     pub path: Path,
     /// The field.
     pub field: Field,
-    /// The nodes that are gone and could read it. Where there are none, no member can open it any more.
+    /// The former members that could read it. Empty if the problem is that no member can decrypt
+    /// it.
     pub to: Vec<NodeId>,
 }
 
-/// The secrets that nodes know that are gone, and those that nobody can open.
+/// Returns the secrets that former members know, and those that no member can decrypt.
 pub fn exposed(replica: &Replica, roster: &Roster) -> Vec<Exposed> {
     let gone = |epoch: Epoch| {
         let holders = epoch.holders(roster);
@@ -280,7 +284,7 @@ pub fn exposed(replica: &Replica, roster: &Roster) -> Vec<Exposed> {
     };
     let epochs: BTreeMap<_, _> = epochs(replica).map(gone).collect();
     let mut exposed = Vec::new();
-    // The settings, and the keys for the codes of users.
+    // The settings, and the users' TOTP keys.
     for (path, document) in replica.documents("").chain(replica.documents("@access/user/")) {
         for (field, value, _) in document.fields() {
             let Some(id) = epoch_of(value) else { continue };

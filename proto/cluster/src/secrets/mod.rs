@@ -1,13 +1,14 @@
-//! Secrets: values that are sealed wherever they lie, and that members open.
+//! Secrets: values that are always stored encrypted ("sealed") and that only members can decrypt.
 //!
-//! A sealed value is an object with one name, [`MARK`](peerage_types::sealing::MARK). It stands in the settings, in their history, on the
-//! wire, in exports and in backups. It is sealed with the key of an *epoch*. Each member has that key,
-//! wrapped for it alone, in the record of the epoch. A member makes a new epoch where every one that it
-//! knows was open to a node that is gone, or that is not accepted yet. So whoever was removed reads nothing
-//! that is written later, and a member can always write, also on its side of a partition.
+//! A sealed value is a JSON object with the single key [`MARK`](peerage_types::sealing::MARK). It
+//! keeps this form in the settings, their history, on the wire, in exports and in backups. It is
+//! encrypted with the key of an *epoch*, whose record holds that key wrapped separately for each
+//! member. A member rotates to a new epoch if every epoch that it knows was readable by a former or
+//! unaccepted member. A removed node therefore cannot read later writes, and a member can always
+//! write, even during a partition.
 //!
-//! What a node knew before it went, it knows for ever. Such values are listed until somebody sets new
-//! ones ([`exposed`]).
+//! A former member still knows the secrets that it could read. Those are listed until they are
+//! replaced ([`exposed`]).
 
 mod epoch;
 

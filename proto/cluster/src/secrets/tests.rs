@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::roster::{Roster, member_path, publishing};
 
-/// Other random numbers at each call, the same in each run.
+/// Returns a deterministic RNG with a new seed on each call.
 fn rng() -> StdRng {
     thread_local! { static CALLS: Cell<u64> = const { Cell::new(0) }; }
     StdRng::seed_from_u64(CALLS.replace(CALLS.get() + 1))
@@ -28,11 +28,11 @@ fn at() -> (Path, Field) {
     ("storage/nas1".parse().unwrap(), "password".parse().unwrap())
 }
 
-/// Replicas that hear all of each other at once.
+/// Replicas that sync every write immediately.
 struct Fleet(Vec<Replica>);
 
 impl Fleet {
-    /// Members that have published their keys.
+    /// Creates members that have published their sealing keys.
     fn of(nodes: u8) -> Self {
         let datacenter = DataCenterId::founded(&node(1), 1);
         let replica = |n| Replica::new(datacenter, Keypair::from_seed([n; 32]), Limits::default());
@@ -71,7 +71,7 @@ impl Fleet {
         }
     }
 
-    /// Writes on one node, which tells nobody.
+    /// Writes on one node without syncing.
     fn write_alone(&mut self, n: u8, edits: Vec<(Path, Edit)>) -> Vec<SignedChange> {
         let actor = Actor { who: "root".into(), via: "test".into() };
         let replica = &mut self.0[usize::from(n) - 1];
@@ -79,7 +79,7 @@ impl Fleet {
         written.into_iter().filter_map(|written| written.change).collect()
     }
 
-    /// The edits that set a password on a node.
+    /// Returns the edits that set a password on node `n`.
     fn sealing(&self, n: u8, password: &str) -> Vec<(Path, Edit)> {
         let (replica, (path, field)) = (self.on(n), at());
         let roster = Roster::of(replica);
@@ -101,7 +101,7 @@ impl Fleet {
         self.on(n).open(&path, &field, value)
     }
 
-    /// Puts a node out, by the word of the first.
+    /// Removes a node with the vote of node 1.
     fn remove(&mut self, n: u8) {
         let removal = Roster::of(self.on(1)).removal(node(1), 2_000);
         self.write(1, &member_path(&node(n)), removal);
@@ -170,7 +170,7 @@ fn who_is_removed_reads_nothing_new_and_what_it_knew_is_listed_until_it_is_set_a
     assert_eq!((fleet.reads(1), fleet.reads(2)), (Ok(json!("new")), Ok(json!("new"))));
     assert!(matches!(fleet.reads(3), Err(Unopened::NoKey(_))));
     assert!(exposed(&fleet).is_empty());
-    // Who goes back to the old value has the same to do again.
+    // Reverting to the old value exposes it again.
     let (path, field) = at();
     fleet.write(1, &path, Edit { set: [(field, before)].into(), ..Edit::default() });
     assert_eq!(fleet.reads(2), Ok(json!("old")));
@@ -224,7 +224,7 @@ fn who_joins_gets_the_keys_of_all_epochs_and_two_sides_may_both_begin_one() {
     assert!(missing(fleet.on(3), &Roster::of(fleet.on(3))).is_empty());
 }
 
-/// A member wrote something else in place of the key that was wrapped for another one.
+/// A member overwrites another member's wrapped key with junk.
 #[test]
 fn a_wrap_that_does_not_open_hides_no_earlier_one() {
     let mut fleet = Fleet::of(2);
@@ -234,12 +234,12 @@ fn a_wrap_that_does_not_open_hides_no_earlier_one() {
     let junk = Edit { set: [(key.clone(), json!("nonsense"))].into(), ..Edit::default() };
     fleet.write(1, &epoch, junk.clone());
     assert_eq!(fleet.reads(2), Ok(json!("hunter2")));
-    // Before history forgets the good one, the node writes it again.
+    // The node rewrites its key before the valid one drops out of the history.
     let mended = mending(fleet.on(2), &mut rng());
     assert_eq!(mended.len(), 1);
     fleet.write_all(2, mended);
     assert!(mending(fleet.on(2), &mut rng()).is_empty());
-    // A node that comes later and finds nothing else asks for a new one.
+    // A node that finds only the junk removes it to request a new key.
     fleet.write(1, &epoch, junk);
     let again =
         Replica::new(fleet.on(1).datacenter(), Keypair::from_seed([2; 32]), Limits::default());
@@ -251,7 +251,8 @@ fn a_wrap_that_does_not_open_hides_no_earlier_one() {
     assert_eq!(mended[0].1.unset, [key].into());
 }
 
-/// A member made an epoch, and had all traces of itself forgotten but the numbers.
+/// A member may have erased its traces from an epoch, so the count of ended memberships alone must
+/// force a rotation.
 #[test]
 fn an_epoch_from_before_the_last_removal_seals_nothing_new() {
     let mut fleet = Fleet::of(3);
@@ -271,7 +272,7 @@ fn an_epoch_from_before_the_last_removal_seals_nothing_new() {
     assert_eq!(epoch(&fleet), now);
 }
 
-/// The epoch and the first secret of it are one commit. A node gets the halves one after the other.
+/// An epoch and its first secret are one commit, but a node may receive them one at a time.
 #[test]
 fn a_rotation_that_is_interrupted_is_complete_once_the_rest_comes() {
     for first in [0, 1] {
@@ -284,7 +285,7 @@ fn a_rotation_that_is_interrupted_is_complete_once_the_rest_comes() {
         let _ = fleet.0[1].merge(changes.remove(first), false, now());
         let half = fleet.reads(2);
         assert!(half == Ok(json!("old")) || half == Err(Unopened::NoKey(Vec::new())), "{half:?}");
-        // Meanwhile it can write all the same.
+        // It can still write in the meantime.
         let meanwhile = fleet.sealing(2, "meanwhile");
         assert!(!meanwhile.is_empty());
         let _ = fleet.0[1].merge(changes.remove(0), false, now());

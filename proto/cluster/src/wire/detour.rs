@@ -1,18 +1,17 @@
-//! A detour: two nodes that cannot reach each other send packets through a third node that reaches
+//! Relay messages: two nodes that cannot reach each other send packets through a third that reaches
 //! both.
 //!
-//! The third node carries packets of a QUIC connection of the two, so it can neither read nor
-//! change what they say. It carries them only between peers that it is directly connected with, so
-//! that no packet goes round in circles. Each message is one byte that tells its kind, the id of a
-//! node, and the packet as it is.
+//! The relay forwards packets of their end-to-end QUIC connection, so it can neither read nor
+//! modify the data. It forwards only between directly connected peers, which prevents loops. Each
+//! message is a kind byte, a node ID and the unmodified packet.
 
 use peerage_types::codec::DecodeError;
 use peerage_types::id::NodeId;
 
-/// How long a packet on a detour may be: the size that QUIC requires of every path, and no more.
+/// Maximum size of a relayed packet, in bytes: the minimum that QUIC requires of every path.
 pub const DETOUR_PACKET_BYTES_MAX: usize = 1200;
 
-/// How long a message about a detour may be.
+/// Maximum size of a relay message, in bytes.
 pub(super) const DETOUR_BYTES_MAX: usize = HEAD_BYTES + DETOUR_PACKET_BYTES_MAX;
 
 const HEAD_BYTES: usize = 1 + size_of::<NodeId>();
@@ -21,32 +20,32 @@ const CARRY: u8 = 1;
 const CARRIED: u8 = 2;
 const CANNOT: u8 = 3;
 
-/// A message about a detour.
+/// A message to or from a relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Detour<'a> {
-    /// The sender asks the third node to carry a packet on.
+    /// Asks the relay to forward a packet.
     Carry {
-        /// The node that the packet is for.
+        /// The destination node.
         to: NodeId,
         /// The packet; at most [`DETOUR_PACKET_BYTES_MAX`].
         packet: &'a [u8],
     },
-    /// The third node delivers a packet that it was asked to carry.
+    /// A packet delivered by the relay.
     Carried {
-        /// The node that sent the packet, as the third node knows by its connection with that node.
+        /// The source node, as authenticated by the relay's connection to it.
         from: NodeId,
         /// The packet; at most [`DETOUR_PACKET_BYTES_MAX`].
         packet: &'a [u8],
     },
-    /// The third node says that it has no direct connection with the node that a packet is for.
+    /// The relay has no direct connection to the destination.
     Cannot {
-        /// The node that the packet is for.
+        /// The destination node.
         to: NodeId,
     },
 }
 
 impl<'a> Detour<'a> {
-    /// The message's binary form.
+    /// Encodes the message.
     pub fn encode(&self) -> Vec<u8> {
         let (kind, node, packet): (u8, &NodeId, &[u8]) = match self {
             Self::Carry { to, packet } => (CARRY, to, packet),
@@ -60,11 +59,10 @@ impl<'a> Detour<'a> {
         bytes
     }
 
-    /// Reads a message.
+    /// Decodes a message.
     ///
     /// # Errors
-    /// [`DecodeError`], for bytes of any content and length, and for a message that only a newer
-    /// version knows.
+    /// [`DecodeError`] if the input is malformed, too long or of an unknown kind.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         super::within(bytes.len(), DETOUR_BYTES_MAX)?;
         let malformed = |what: &str| DecodeError::Malformed(what.to_owned());

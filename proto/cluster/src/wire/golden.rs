@@ -1,4 +1,4 @@
-//! What is said when two nodes meet, as the first version said it.
+//! Golden tests for the handshake messages and wire codes, as encoded by the first version.
 
 use peerage_types::codec::golden::{Sample, holds};
 use peerage_types::id::DataCenterId;

@@ -1,8 +1,8 @@
-//! The word by which a start of an agent shows another one with its key that both are alive.
+//! Signed proof that two agents with the same key are running at once (duplicate identity).
 //!
-//! A node that is told so puts itself aside, so nobody else's word counts. The start that is told
-//! drew a number at random when it began, and the word names it: a former start of the same host,
-//! which ended before that, cannot have signed it.
+//! A node that receives such a proof stands down, so only a signature by its own key counts. The
+//! proof includes the random number that the receiver chose at startup, so an earlier run on the
+//! same host cannot have signed it.
 
 use peerage_types::codec;
 use peerage_types::id::NodeId;
@@ -12,10 +12,11 @@ use serde_bytes::ByteArray;
 
 use super::Start;
 
-/// How long an encoded [`TwinWord`] may be.
+/// Maximum size of an encoded [`TwinWord`], in bytes.
 const BYTES_MAX: usize = 256;
 
-/// What a start of an agent signs to show that it lives beside another one.
+/// A statement that a running agent signs for another agent with the same key, to prove that both
+/// are alive.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TwinWord {
     #[serde(rename = "o")]
@@ -25,24 +26,25 @@ pub struct TwinWord {
 }
 
 impl TwinWord {
-    /// The word of the start `own` to the start `other` of an agent with the same key.
+    /// Signs a proof from the run `own` to the run `other`.
     pub fn sign(key: &Keypair, own: Start, other: Start) -> Self {
         let signature = ByteArray::new(key.sign(Domain::Twin, &codec::encode(&(own, other))));
         Self { own, signature }
     }
 
-    /// Whether it shows the start `own` of `node` that another one, which began before it, is alive.
+    /// Whether this proves to the run `own` of `node` that an earlier-started agent with its key is
+    /// still alive.
     pub fn puts_aside(&self, node: NodeId, own: Start) -> bool {
         let said = codec::encode(&(self.own, own));
         self.own < own && node.verify(Domain::Twin, &said, &self.signature).is_ok()
     }
 
-    /// The binary form, as evidence of a refusal.
+    /// Encodes the proof, for use as evidence in a refusal.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads the binary form; `None` for other bytes.
+    /// Decodes a proof. Returns `None` if the input is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         codec::decode(bytes, BYTES_MAX).ok()
     }
@@ -64,10 +66,10 @@ mod tests {
         assert_eq!(TwinWord::decode(&word.encode()), Some(word.clone()));
         assert!(word.puts_aside(node, own));
 
-        // What the node itself said before its last start, passed on by somebody else.
+        // A replayed proof from before the node's last restart.
         assert!(!word.puts_aside(node, start(7, 100)));
         assert!(!TwinWord::sign(&other, start(6, 5), own).puts_aside(node, own));
-        // Anybody may ask a node for its word to any start, also to its own.
+        // Anyone can ask a node to sign a proof for any boot ID, including its own.
         assert!(!TwinWord::sign(&key, own, own).puts_aside(node, own));
         assert!(!TwinWord::sign(&key, start(8, 1), own).puts_aside(node, own));
         let forged = TwinWord { own: start(5, 5), ..word };

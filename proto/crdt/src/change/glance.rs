@@ -1,5 +1,5 @@
-//! What bytes say that they are, before anybody checked it: enough to find out that the change is
-//! known here. A signature takes fifty times as long to check.
+//! Peeks at the header of an encoded change without verifying it, to skip changes that are already
+//! stored. Verifying a signature takes about fifty times as long.
 
 use peerage_types::codec;
 use peerage_types::id::DataCenterId;
@@ -9,17 +9,17 @@ use super::signing::Signature;
 use super::{CHANGE_BYTES_MAX, Envelope, SignedChange};
 use crate::vector::Dot;
 
-/// What an unverified change says of itself.
+/// The identity that an unverified change claims.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Glance {
-    /// Its Data Center.
+    /// The cluster ID.
     pub datacenter: DataCenterId,
-    /// Its writer, and its number among that writer's changes.
+    /// The writer and sequence number.
     pub dot: Dot,
     signature: Signature,
 }
 
-/// The fields of a body that are looked at.
+/// The subset of the body's fields that is decoded.
 #[derive(Deserialize)]
 struct Head {
     #[serde(rename = "dc")]
@@ -28,15 +28,15 @@ struct Head {
 }
 
 impl Glance {
-    /// What these bytes say that they are; `None` where they do not read.
+    /// Decodes the header of an encoded change. Returns `None` if it is malformed.
     pub fn at(bytes: &[u8]) -> Option<Self> {
         let (Envelope { signature, body }, _) = Envelope::of(bytes).ok()?;
         let Head { datacenter, dot } = codec::decode(body, CHANGE_BYTES_MAX).ok()?;
         Some(Self { datacenter, dot, signature })
     }
 
-    /// Whether these may be the bytes of this change: its writer signed no other ones with that
-    /// signature.
+    /// Returns whether the header has the same signature as `change`. If so, no other valid change
+    /// can have this header.
     pub(crate) fn is_of(&self, change: &SignedChange) -> bool {
         change.0.signature.get() == Some(&self.signature)
     }

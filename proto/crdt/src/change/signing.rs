@@ -1,9 +1,9 @@
-//! Signatures of changes. One signature covers up to [`SIGNED_TOGETHER_MAX`] changes that their
-//! writer made one after the other, so that many changes cost little more than one.
+//! Batch signatures. One signature covers up to [`SIGNED_TOGETHER_MAX`] consecutive changes of a
+//! writer, so a batch costs little more than a single change.
 //!
-//! It covers the root of a Merkle tree over the hashes of their bodies (RFC 6962, section 2.1). Each
-//! change brings the hashes that lead from its own to the root (the audit path, section 2.1.1). So
-//! it can be checked, kept and passed on without the others.
+//! The signature covers the root of a Merkle tree over the body hashes (RFC 6962, section 2.1).
+//! Each change carries its audit path (section 2.1.1), so it can be verified, stored and forwarded
+//! without the others.
 
 use peerage_types::codec;
 use peerage_types::hash::sha256;
@@ -15,40 +15,40 @@ use serde_bytes::{ByteArray, ByteBuf};
 use crate::recent::Recent;
 use crate::vector::Dot;
 
-/// How many changes one signature covers at most. Each of them is longer by 32 bytes for every time
-/// that this doubles.
+/// Maximum number of changes per signature. Each doubling adds 32 bytes to every change in a full
+/// batch.
 pub(crate) const SIGNED_TOGETHER_MAX: usize = 64;
 
-/// How many hashes an audit path has at most, and how many bytes.
+/// Maximum length of an audit path, in hashes and (below) in bytes.
 const DEPTH_MAX: usize = SIGNED_TOGETHER_MAX.ilog2() as usize;
 pub(super) const PATH_BYTES_MAX: usize = 32 * DEPTH_MAX;
 
 /// A SHA-256.
 pub(super) type Hash = [u8; 32];
 
-/// What shows that a writer signed a change.
+/// The proof that a writer signed a change.
 ///
-/// Its binary form is `how many were signed together (1 byte) | which of them it is, from 0 (1 byte) |
-/// signature (64 bytes) | audit path (32 bytes for each hash)`.
+/// The encoding is `batch size (1 byte) | zero-based index in the batch (1 byte) | signature (64
+/// bytes) | audit path (32 bytes per hash)`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Signature {
     bytes: [u8; SIGNATURE_LEN],
-    /// None where the change was signed alone.
+    /// `None` if the change was signed on its own.
     among: Option<Box<Among>>,
 }
 
-/// The place of a change among those that were signed together.
+/// A Merkle inclusion proof: the position of a change in its batch, and its audit path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Among {
     index: u8,
     count: u8,
-    /// From the neighbour of the change up to the neighbour below the root.
+    /// Sibling hashes, from the leaf up to the root.
     path: Vec<Hash>,
 }
 
 impl Signature {
-    /// Signs changes with one signature: those whose bodies have these hashes, from the number of
-    /// `first` on. Answers with the signature of each.
+    /// Signs a batch of consecutive changes, given their body hashes and the dot of the first.
+    /// Returns the signature of each change.
     pub(super) fn of_all(
         key: &Keypair,
         datacenter: DataCenterId,
@@ -65,7 +65,7 @@ impl Signature {
         (0..count).zip(paths).map(among).map(|among| Self { bytes, among }).collect()
     }
 
-    /// Reads the signature with which these bytes begin. Answers with the bytes behind it, too.
+    /// Parses a signature from the start of `bytes`. Returns it and the remaining bytes.
     pub(super) fn split(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (&[count, index], rest) = bytes.split_first_chunk()?;
         if usize::from(count) > SIGNED_TOGETHER_MAX || index >= count {
@@ -78,7 +78,7 @@ impl Signature {
         Some((Self { bytes: *signature, among }, rest))
     }
 
-    /// Appends the binary form.
+    /// Appends the encoded signature to `bytes`.
     pub(super) fn append(&self, bytes: &mut Vec<u8>) {
         let (index, count, path) = self.place();
         for part in [&[count, index][..], &self.bytes, path.as_flattened()] {
@@ -92,12 +92,12 @@ impl Signature {
         bytes
     }
 
-    /// Which of how many changes it is, and its audit path.
+    /// Returns the index in the batch, the batch size and the audit path.
     fn place(&self) -> (u8, u8, &[Hash]) {
         self.among.as_ref().map_or((0, 1, &[]), |among| (among.index, among.count, &among.path))
     }
 
-    /// Checks that the writer of this change signed it: the one whose body has that hash.
+    /// Verifies that the writer of `dot` signed the change whose body hash is `body`.
     pub(super) fn check(
         &self,
         datacenter: DataCenterId,
@@ -133,19 +133,20 @@ impl<'de> Deserialize<'de> for Signature {
     }
 }
 
-/// What was worked out for the changes that were checked last. The next change often has the same
-/// signature, and most of the same way to the root.
+/// A cache for signature verification. Consecutive changes often share a signature and most of
+/// their audit path.
 #[derive(Debug, Default)]
 pub struct Checked {
-    /// The last signatures that held, each behind all that it covers. Several members pass on the same
-    /// change, each a moment after the other.
+    /// The most recently verified signatures, each with the data that it covers. Several members
+    /// often forward the same change in quick succession.
     claims: Recent<(Hash, DataCenterId, Dot, u8, [u8; SIGNATURE_LEN])>,
-    /// For each length of an audit path, the last node at its end: its left and its right child, and its hash.
+    /// The most recently hashed node at each tree level, as `[left, right, hash]`.
     nodes: [Option<[Hash; 3]>; DEPTH_MAX],
 }
 
 impl Checked {
-    /// The root to which an audit path leads. The path is as long as [`depth`] says.
+    /// Computes the Merkle root from a leaf and its audit path. The path must have the length given
+    /// by [`depth`].
     fn climb(&mut self, index: usize, count: usize, body: Hash, path: &[Hash]) -> Hash {
         let Some((beside, below)) = path.split_last() else { return body };
         let (left, right) = match left_of(count) {
@@ -159,7 +160,7 @@ impl Checked {
     }
 }
 
-/// What a signature covers. The numbers of the changes follow from that of the first.
+/// Returns the message that is signed. The sequence numbers of the batch follow from `first`.
 fn signed(datacenter: DataCenterId, first: &Dot, count: u8, root: &Hash) -> Vec<u8> {
     codec::encode(&(datacenter, first, count, ByteArray::new(*root)))
 }
@@ -168,12 +169,12 @@ fn node(left: &Hash, right: &Hash) -> Hash {
     sha256(&[&[1], left, right])
 }
 
-/// How many of `count` leaves are left of the root: the largest power of two below `count`.
+/// Returns the number of leaves in the left subtree: the largest power of two below `count`.
 fn left_of(count: usize) -> usize {
     count.next_power_of_two() / 2
 }
 
-/// The root over these leaves. Adds to the audit path of each.
+/// Computes the Merkle root of `bodies`, and extends the audit path of each leaf.
 fn root(bodies: &[Hash], paths: &mut [Vec<Hash>]) -> Hash {
     if let [one] = bodies {
         return *one;
@@ -186,7 +187,7 @@ fn root(bodies: &[Hash], paths: &mut [Vec<Hash>]) -> Hash {
     node(&left, &right)
 }
 
-/// How many hashes the audit path has of one of `count` changes.
+/// Returns the audit path length for leaf `index` in a tree of `count` leaves.
 fn depth(index: usize, count: usize) -> usize {
     match left_of(count) {
         _ if count == 1 => 0,

@@ -1,9 +1,10 @@
-//! What nodes write into the records of members when a writer has given one number to two changes.
+//! Equivocation evidence, which nodes write into member records when a writer has signed two
+//! changes with the same dot.
 //!
-//! Only one of the two is kept. So that a member cannot take back an admission or a removal in this way,
-//! a node that drops such a change *quotes* it in a change of its own, where it goes on counting. And it
-//! writes the proof that the member signed twice into that member's record. Both carry the signatures of
-//! that member, which every node checks: nobody has to trust the witness.
+//! Only one of the two changes is kept. To stop a member from revoking an admission or a removal
+//! this way, a node that drops such a change *quotes* it in a change of its own, which keeps it in
+//! effect. The node also writes a proof of the equivocation into the offender's record. Both carry
+//! the offender's signatures, which every node verifies, so the reporter need not be trusted.
 
 use data_encoding::BASE64_NOPAD;
 use peerage_types::codec;
@@ -12,43 +13,43 @@ use serde_json::Value;
 use super::{Change, SignedChange, Tally};
 use crate::path::Path;
 
-/// The field that quotes a change to the same record: its bytes in base64.
+/// The field that quotes another change to the same record, encoded as base64.
 pub(crate) const QUOTED: &str = "quoted";
 
-/// The field that proves that the member of a record signed twice: two tallies in base64.
+/// The field that proves that the record's member equivocated: two signed heads, encoded as base64.
 pub(crate) const TWICE: &str = "twice";
 
 impl SignedChange {
-    /// The value that quotes this change.
+    /// Returns the field value that quotes this change.
     pub(crate) fn quotation(&self) -> Value {
         BASE64_NOPAD.encode(&self.encoded()).into()
     }
 
-    /// The value that proves that this change and another one have one number.
+    /// Returns the field value that proves that this change and `other` have the same dot.
     pub(crate) fn proof_with(&self, twin: &Self) -> Value {
         BASE64_NOPAD.encode(&codec::encode(&(self.tally(), twin.tally()))).into()
     }
 }
 
 impl Change {
-    /// Whether it quotes a change, or proves that a member signed twice.
+    /// Returns whether this change quotes another change or proves an equivocation.
     pub(crate) fn is_testimony(&self) -> bool {
         self.path.is_of_member()
             && [QUOTED, TWICE].iter().any(|field| self.set.contains_key(*field))
     }
 
-    /// The two changes of which it says that they have one number.
+    /// Returns the signed heads of the two changes that this change claims have the same dot.
     pub(crate) fn twins(&self) -> Option<(Tally, Tally)> {
         let bytes = self.testimony(TWICE)?;
         codec::decode(&bytes, bytes.len()).ok()
     }
 
-    /// The change that it quotes. Its signature is not checked here.
+    /// Decodes the quoted change, without verifying its signature.
     pub(super) fn read_quoted(&self) -> Option<SignedChange> {
         SignedChange::trust(self.testimony(QUOTED)?.into()).ok()
     }
 
-    /// Whether its testimony is all that it says, and has the signatures that it needs.
+    /// Returns whether the evidence is validly signed and is the only field that this change sets.
     pub(super) fn has_true_testimony(&self) -> bool {
         let quotes = |bytes: Vec<u8>| {
             SignedChange::verify(bytes.into()).is_ok_and(|quoted| {

@@ -1,8 +1,9 @@
-//! A trial: a change that takes itself back.
+//! Trials: changes that revert automatically unless confirmed (confirmed commit, RFC 6241 section
+//! 8.4).
 //!
-//! It says until when it holds, and what holds after that. So each node shows the earlier values again by
-//! its own clock, though nobody reaches it. Whoever confirms a trial writes its values again, as a change
-//! that stays: that one supersedes the trial, whenever it comes.
+//! A trial carries its deadline and the values to restore, so each node reverts it by its own
+//! clock, even if the node is unreachable. Confirming a trial writes the same values again as a
+//! permanent change, which supersedes the trial whenever it arrives.
 
 use std::time::Duration;
 
@@ -14,22 +15,22 @@ use super::Change;
 use crate::path::Field;
 use crate::small_map::SmallMap;
 
-/// How long a trial may last.
+/// Maximum duration of a trial.
 pub const TRIAL_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// What becomes of a change that nobody confirms.
+/// The deadline and fallback values of a change that reverts unless confirmed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Trial {
-    /// Until when the change holds, in milliseconds since 1970.
+    /// The deadline, in milliseconds since the Unix epoch.
     #[serde(rename = "until")]
     pub until_ms: u64,
-    /// What its fields hold after that. A field that is not named here is not there then.
+    /// The field values after the deadline. A touched field that is not listed becomes unset.
     #[serde(default, skip_serializing_if = "SmallMap::is_empty")]
     pub before: SmallMap<Field, Value>,
 }
 
 impl Trial {
-    /// What is wrong with it; none where nothing is.
+    /// Returns why this trial is invalid for `change`, or `None` if it is valid.
     pub(super) fn fault(&self, change: &Change) -> Option<&'static str> {
         let is_deep = |value: &Value| codec::json_depth(value) > codec::JSON_DEPTH_MAX;
         if change.path.is_reserved() || change.remove {
@@ -50,13 +51,14 @@ impl Trial {
 }
 
 impl Change {
-    /// Whether it gives a field a value, now or when its trial ends.
+    /// Returns whether the change sets `field`, either now or when its trial expires.
     pub(crate) fn gives(&self, field: &Field) -> bool {
         let gives_back = |trial: &Trial| trial.before.contains_key(field);
         self.set.contains_key(field) || self.trial.as_deref().is_some_and(gives_back)
     }
 
-    /// What holds in its place at a time (milliseconds since 1970), if it is a trial that is over then.
+    /// Returns the trial data if this change is a trial that has expired at `now_ms` (milliseconds
+    /// since the Unix epoch).
     pub fn over_at(&self, now_ms: u64) -> Option<&Trial> {
         self.trial.as_deref().filter(|trial| trial.until_ms <= now_ms)
     }

@@ -1,11 +1,12 @@
-//! Which changes are pushed together.
+//! Push batching, in the manner of Nagle's algorithm (RFC 896).
 //!
-//! A push costs every other node a packet and a signature check, whether it has one change or many.
-//! While several nodes write all the time, that is most of their work. So a write that follows
-//! closely on the last push waits for more, and all are pushed in one frame, under one signature (the
-//! idea of Nagle's algorithm, RFC 896). A write after a pause of 0.8 s never waits. Neither do the
-//! writes of a node that is the only one to write, from its second bundle after the others have stopped.
-//! Changes that this node passes on for others wait in the same way, and keep their signatures.
+//! Each push costs every peer a packet and a signature check, however many changes it contains.
+//! When several nodes write continuously, that dominates their work. So a write that closely
+//! follows the last push waits for more, and all are sent in one frame under one signature.
+//!
+//! A write after a pause of 0.8 s never waits. Nor do the writes of a sole writer, starting with
+//! its second batch after the others stop. Forwarded changes are batched in the same way and keep
+//! their signatures.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -17,48 +18,53 @@ use peerage_types::identity::Keypair;
 use crate::change::{SIGNED_TOGETHER_MAX, signed_anew};
 use crate::{SignedChange, ends_something};
 
-/// How long changes wait after a push: so many times as long as commits lately took, and at most.
-/// Commits take long where the host is busy. After a second, other nodes would ask for the changes.
+/// Delay after a push, as a multiple of the mean commit time, and (below) its upper limit. The
+/// commit time reflects the host's load. After one second, peers would request the changes
+/// themselves.
 const WAIT_COMMITS: u32 = 16;
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// The same for this node's own changes, where its last push was of several commits: waiting has paid.
-/// Changes that are passed on never wait so long, since they wait on every node on their way.
+/// The multiple for local changes if the last push spanned several commits, which shows that
+/// batching pays off. Forwarded changes never wait this long, because they wait at every hop.
 const BUSY_WAIT_COMMITS: u32 = 48;
 
-/// The more members push changes, the more of a node's time goes into their pushes. So a busy node waits as
-/// long as so many commits take for each member that pushed meanwhile, if that is longer.
+/// Delay of a busy node per member that pushed in the meantime, in mean commit times; used if it
+/// gives a longer delay. The more members push, the more time each node spends on their pushes.
 const BUSY_WAIT_COMMITS_PER_NODE: u32 = 16;
 
-/// Where more than twenty members push, a busy node may wait longer than [`WAIT_MAX`]: so long for each of them,
-/// and at most. Each node then gets 40 pushes in a second, from up to 32 members.
+/// Per-member delay limit, and (below) the overall limit, for a busy node when more than twenty
+/// members push. These may exceed [`WAIT_MAX`]. With up to 32 members, each node then receives 40
+/// pushes per second.
 const CROWD_WAIT_PER_NODE: Duration = Duration::from_millis(25);
 const CROWD_WAIT_MAX: Duration = Duration::from_millis(800);
 
-/// A bundle leaves earlier where its node has written nothing for as long as so many commits take.
+/// Time without a local write, in mean commit times, after which a batch is sent early.
 const QUIET_COMMITS: u32 = 32;
 
-/// One commit counts for this part of the mean (as in RFC 6298).
+/// Inverse weight of one sample in the moving average of the commit time (as in RFC 6298).
 const SMOOTHING: u32 = 8;
 
-/// A bundle leaves at once when it has so many bytes, or when one signature would not cover another commit.
+/// Batch size in bytes that triggers an immediate push. A batch is also sent once another commit
+/// would not fit under one signature.
 const BYTES_MAX: usize = 64 * 1024;
 
-/// The changes that are on this node's disk, and not pushed yet. Times are on the monotonic clock.
+/// Durable changes that are waiting to be pushed. All times are monotonic.
 #[derive(Debug, Default)]
 pub struct Bundle {
     own: Waiting,
     passed_on: Waiting,
-    /// The members that pushed changes since this node pushed its own. Bounded by the roster.
+    /// The members that have pushed since this node last pushed its own changes. Bounded by the
+    /// roster.
     company: BTreeSet<NodeId>,
-    /// How many members had pushed while the last bundle of a busy node waited. They bundle, too, so their
-    /// next pushes may be far off.
+    /// Number of members that pushed while this busy node's previous batch waited. They batch too,
+    /// so their next push may be a while away.
     company_before: usize,
-    /// When this node's latest change was added.
+    /// When the latest local change was added.
     written: Duration,
-    /// Whether the last push of this node's own changes was of several commits.
+    /// Whether the last push of local changes spanned several commits.
     is_busy: bool,
-    /// How long commits lately took. Invariant: [`WAIT_COMMITS`] of them take at most [`WAIT_MAX`].
+    /// Moving average of the commit time. Invariant: [`WAIT_COMMITS`] times this is at most
+    /// [`WAIT_MAX`].
     commit: Duration,
     /// Whether the node is about to stop.
     is_stopping: bool,
@@ -67,15 +73,15 @@ pub struct Bundle {
 #[derive(Debug, Default)]
 struct Waiting {
     changes: Vec<SignedChange>,
-    /// Of how many commits they are.
+    /// Number of commits that the changes belong to.
     commits: usize,
-    /// How many changes the largest of these commits has.
+    /// Number of changes in the largest of these commits.
     largest: usize,
-    /// How many bytes they have.
+    /// Total size of the changes.
     bytes: usize,
-    /// Whether one of them must not wait.
+    /// Whether any of the changes must be pushed immediately.
     is_urgent: bool,
-    /// When such changes were last pushed.
+    /// When this queue was last pushed.
     pushed: Option<Duration>,
 }
 
@@ -103,24 +109,24 @@ impl Waiting {
 }
 
 impl Bundle {
-    /// A commit took so long.
+    /// Records the duration of a commit.
     pub fn note_commit(&mut self, took: Duration) {
         let longest = WAIT_MAX / WAIT_COMMITS;
         let sum = self.commit * (SMOOTHING - 1) + took.min(2 * longest);
         self.commit = (sum / SMOOTHING).min(longest);
     }
 
-    /// Another member pushed changes.
+    /// Records that another member pushed changes.
     pub fn note_company(&mut self, member: NodeId) {
         self.company.insert(member);
     }
 
-    /// The node is about to stop: from now on nothing waits.
+    /// Disables batching because the node is shutting down.
     pub fn end_waiting(&mut self) {
         self.is_stopping = true;
     }
 
-    /// Takes in what the node `me` is to push of one commit.
+    /// Queues the outgoing changes of one commit. `me` is the local node.
     pub fn add(&mut self, me: NodeId, changes: Vec<SignedChange>, now: Duration) {
         let (own, passed_on): (Vec<_>, _) =
             changes.into_iter().partition(|it| it.dot.writer.node == me);
@@ -131,8 +137,8 @@ impl Bundle {
         self.passed_on.add(passed_on, |change| ends_something(change));
     }
 
-    /// When the bundle is to leave; none while it is empty. What this node writes into the records
-    /// of the Data Center, such as its members, never waits; nor does a removal of a member.
+    /// Returns when the batch should be pushed, or `None` if it is empty. Local changes to system
+    /// records never wait, and neither does a forwarded member removal.
     pub fn due(&self) -> Option<Duration> {
         let usual = self.commit * WAIT_COMMITS;
         let own = if self.is_busy { self.busy_wait() } else { usual };
@@ -142,19 +148,19 @@ impl Bundle {
         own.into_iter().chain(self.passed_on.due(passed_on)).min()
     }
 
-    /// How many other members pushed since the last bundle, or while that one waited.
+    /// Returns how many other members pushed since the last batch, or while it waited.
     fn company(&self) -> u32 {
         self.company.len().max(self.company_before) as u32
     }
 
-    /// How long the changes of a busy node wait after its last push.
+    /// Returns how long a busy node delays its changes after its last push.
     fn busy_wait(&self) -> Duration {
         let company = self.company();
         let commits = BUSY_WAIT_COMMITS.max(BUSY_WAIT_COMMITS_PER_NODE * company);
         (self.commit * commits).min((CROWD_WAIT_PER_NODE * company).clamp(WAIT_MAX, CROWD_WAIT_MAX))
     }
 
-    /// The changes to be pushed now. `key` is that of this node.
+    /// Takes the changes to push now. `key` is the local node's key.
     pub(super) fn take(&mut self, key: &Keypair, now: Duration) -> Vec<SignedChange> {
         let (commits, mut own) = (self.own.commits, self.own.take(now));
         if commits > 0 {
@@ -184,7 +190,7 @@ mod tests {
         Keypair::from_seed([1; 32])
     }
 
-    /// Changes of one writer, each of a commit of its own.
+    /// Returns `count` changes of one writer, each in its own commit.
     fn written(count: usize) -> Vec<SignedChange> {
         let mut replica = Replica::new(DataCenterId([1; 16]), key(), Limits::default());
         let write = |n| {
@@ -215,8 +221,8 @@ mod tests {
         assert_eq!(bundle.due(), Some(Duration::ZERO), "it is full");
     }
 
-    /// A bundle whose commits take 1 ms. It pushed so many commits at the time 0, and then so many other
-    /// members pushed. Its next change was written at the time `at`.
+    /// Returns a batcher with a commit time of 1 ms that pushed `commits` commits at time 0. Then
+    /// `active_peers` members pushed, and the next local change was written at `at`.
     fn after_a_push(commits: usize, company: u8, at: Duration) -> Bundle {
         let (mut bundle, changes, me) = (Bundle::default(), written(3), key().node_id());
         bundle.note_commit(SMOOTHING * MS);
@@ -237,8 +243,8 @@ mod tests {
         assert_eq!(due(2, 100), CROWD_WAIT_MAX);
     }
 
-    /// The first commit after a bundle used to be pushed alone if no other bundle had come in between. The
-    /// waits then began anew from the shortest one.
+    /// If the first commit after a batch were pushed alone whenever no peer's batch arrived in
+    /// between, the delay would restart from its minimum.
     #[test]
     fn a_busy_node_goes_on_waiting_until_nobody_has_pushed_during_a_whole_bundle() {
         let (mut bundle, changes) = (after_a_push(2, 9, MS), written(2));
@@ -262,7 +268,7 @@ mod tests {
         assert_eq!([1, 20, 24, 100].map(due), [500, 500, 600, 800].map(|ms| ms * MS));
     }
 
-    /// A bundle used to leave with a few changes too many, and all members checked a second signature for these.
+    /// A batch with a few changes too many would make every member verify a second signature.
     #[test]
     fn a_full_bundle_has_one_signature() {
         let mut bundle = after_a_push(2, 9, MS);
@@ -280,7 +286,7 @@ mod tests {
     #[test]
     fn a_bundle_leaves_soon_after_its_node_has_stopped_writing() {
         let mut bundle = after_a_push(2, 31, MS);
-        // A commit of other nodes' changes puts nothing off.
+        // A commit with only remote changes does not extend the delay.
         bundle.add(key().node_id(), Vec::new(), 9 * MS);
         assert_eq!(bundle.due(), Some((1 + QUIET_COMMITS) * MS));
     }
@@ -320,7 +326,7 @@ mod tests {
     #[test]
     fn the_changes_of_a_bundle_are_the_same_ones_and_share_a_signature() {
         let (mut bundle, mut changes) = (Bundle::default(), written(6));
-        // The numbers of the changes under one signature follow on each other.
+        // One signature can only cover consecutive sequence numbers.
         changes.remove(4);
         changes.iter().for_each(|change| bundle.add(key().node_id(), vec![change.clone()], 5 * MS));
         let sent = bundle.take(&key(), MS);

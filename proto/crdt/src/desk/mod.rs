@@ -1,20 +1,20 @@
-//! The desk serves a replica: it decides requests in memory as they come, has them committed in
-//! groups, and lets nothing of them out before their commit is on disk.
+//! The write pipeline: group commit for a replica. Requests are applied in memory as they arrive
+//! and committed in groups, and their effects are released only once the commit is durable.
 //!
-//! One commit runs at a time. What is decided meanwhile gathers for the next one, so that one fsync
-//! serves all requests that waited for it. Nothing that follows from a decision leaves the desk
-//! before it is on disk: no push, no acknowledgement, no view, not even the answer to a read that
-//! saw a write of this node. When a commit fails, all that was decided since the last good one is
-//! void: every caller that waits is told so, and the desk goes on from what the disk holds.
+//! One commit runs at a time. Requests that arrive meanwhile form the next group, so one fsync
+//! serves them all. Nothing is released before it is durable: no push, acknowledgement or view
+//! update, and no reply to a read that saw a local write. If a commit fails, everything since the
+//! last successful one is discarded, all waiting callers get an error, and the pipeline continues
+//! from the state on disk.
 //!
-//! There are two exceptions. Watchers on this node hear of a setting that another node has on its disk
-//! as soon as reads show it ([`Desk::tell_early`]).
-//! And a view is read from [`Desk::replica`], in which a document that was just
-//! committed may already be written again. The view then shows that second write one commit early.
+//! There are two exceptions. Local watchers are notified of a setting that is already durable on
+//! another node as soon as reads can see it ([`Desk::tell_early`]). And views are read from
+//! [`Desk::replica`], where a document that was just committed may already have been written again,
+//! so a view can show that second write one commit early.
 //!
-//! The desk has no clock, no disk and no channels. Its owner hands requests in, asks for
-//! [`Desk::proceed`], commits what that says, reports how the commit ended, and carries out the
-//! [`Speech`] that it gets. `R` is the owner's type of an answer to a caller.
+//! The pipeline has no clock, disk or channels. Its owner submits requests, calls
+//! [`Desk::proceed`], stores the returned commit, reports the result, and acts on the resulting
+//! [`Speech`]. `R` is the owner's reply type.
 
 mod bundle;
 mod pacing;
@@ -37,30 +37,30 @@ use super::{
 pub use bundle::Bundle;
 pub use pacing::Pacing;
 
-/// How many answers may wait for one commit before further callers must wait.
+/// Maximum number of replies waiting for one commit. Further callers must wait.
 pub const GROUP_MAX: usize = 512;
 
-/// One process's replica, and the decisions that are not on disk yet.
+/// A replica together with its operations that are not durable yet.
 #[derive(Debug)]
 pub struct Desk<R> {
     replica: Replica,
-    /// What was decided and waits for the next commit.
+    /// The group that is being collected for the next commit.
     gathering: Group<R>,
-    /// The commit that runs, and its group. Invariant: the commit is not empty, and the group's own
-    /// `commit` is, because it was moved here.
+    /// The commit in flight, and its group. Invariant: the commit is not empty, and the group's own
+    /// `commit` is empty because it was moved here.
     committing: Option<(Arc<Commit>, Group<R>)>,
-    /// The returns that follow once all that was decided is on disk.
+    /// Queued resyncs, which start once all pending operations are durable.
     returning: VecDeque<Returning<R>>,
-    /// What the replica becomes once the commit that runs is on disk.
+    /// The replica that replaces the current one when the resync commit in flight is durable.
     next: Option<Replica>,
-    /// Set after a failed commit, until the replica is loaded from the disk again: the changes that
-    /// were about to be told.
+    /// The changes that were about to be notified when a commit failed. Set until the replica is
+    /// reloaded from disk.
     lost: Option<BTreeSet<Dot>>,
     /// Whether any commit has failed.
     has_failed: bool,
 }
 
-/// A member's holdings, to be taken over.
+/// A queued request to resync from a member's snapshot.
 #[derive(Debug)]
 struct Returning<R> {
     holdings: Holdings,
@@ -68,57 +68,57 @@ struct Returning<R> {
     reply: R,
 }
 
-/// What comes next at the desk.
+/// The next action for the owner of the pipeline.
 #[derive(Debug)]
 #[must_use = "those who asked wait for it"]
 pub enum Next<R> {
-    /// To be put on disk, all of it or nothing. The owner then calls [`Desk::committed`] or
-    /// [`Desk::failed`].
+    /// Store this commit atomically, then call [`Desk::committed`] or [`Desk::failed`].
     Commit(Arc<Commit>),
-    /// Nothing had to be put on disk: the owner carries this out at once.
+    /// Nothing needs to be stored. Act on these outputs immediately.
     Speak(Speech<R>),
 }
 
-/// What may leave the desk, because all changes that it names are on disk. The fields stand in the
-/// order in which they take effect: a caller that is answered finds the views as of its commit, and
-/// a watcher that is told of a change finds it acknowledged.
+/// The outputs of a group, released because all of its changes are durable.
+///
+/// Handle the fields in order. Then a caller that gets its reply sees views that include its
+/// commit, and a watcher only hears of changes that are already acknowledged.
 #[derive(Debug)]
 #[must_use = "those who asked wait for it"]
 pub struct Speech<R> {
-    /// The changes that are new in the documents. The owner updates the views by them first, and
-    /// tells them to the watchers on this node after all else.
+    /// The newly applied changes. The owner updates the views with them first, and notifies local
+    /// watchers last.
     pub news: Vec<SignedChange>,
-    /// Trials that ended: the owner tells them to the watchers on this node.
+    /// Trials that ended, to be reported to local watchers.
     pub ended: Vec<SignedChange>,
-    /// To be pushed to other nodes.
+    /// Changes to push to peers.
     pub push: Vec<SignedChange>,
-    /// To be pushed to other nodes, which are to say when they have it on disk.
+    /// Changes to push to peers with a request for a receipt once they are durable there.
     pub ask: Vec<SignedChange>,
-    /// The answers to be given to the callers.
+    /// The replies to send to the callers.
     pub replies: Vec<R>,
-    /// Whether the disk holds something else than before.
+    /// Whether anything was written to disk.
     pub stored: bool,
-    /// Whether documents may have changed that no change in `news` names: the owner reads all views
-    /// anew.
+    /// Whether documents may have changed beyond those in `news`. If so, the owner rebuilds all
+    /// views.
     pub anew: bool,
 }
 
-/// What became of a write that was decided. It is not on disk yet.
+/// The result of a write that is applied in memory but not durable yet.
 #[derive(Debug)]
 pub struct Accepted {
-    /// What became of each document, in the order of the edits.
+    /// The result for each document, in the order of the edits.
     pub written: Vec<Written>,
-    /// The changes of which the other nodes are asked for receipts, where that was wanted.
+    /// The changes for which peers are asked for receipts, if receipts were requested.
     pub asked: BTreeSet<Dot>,
 }
 
-/// What was decided together.
+/// The operations that share one commit.
 #[derive(Debug)]
 struct Group<R> {
     outputs: Outputs,
-    /// The changes to be pushed for which receipts are wanted.
+    /// The outgoing changes that need receipts.
     asked: BTreeSet<Dot>,
-    /// Whether a write of this node is in it, which no read may show before it is on disk.
+    /// Whether the group contains a local write, which reads must not reveal before it is durable.
     writes: bool,
     replies: Vec<R>,
 }
@@ -139,7 +139,7 @@ impl<R> Group<R> {
 }
 
 impl<R> Desk<R> {
-    /// The desk of a replica that is wholly on disk.
+    /// Creates a pipeline for a replica that is fully durable.
     pub fn new(replica: Replica) -> Self {
         let (gathering, committing, returning) = (Group::default(), None, VecDeque::new());
         Self {
@@ -153,30 +153,30 @@ impl<R> Desk<R> {
         }
     }
 
-    /// The replica with all that was decided, on disk or not. The latest changes of this node may not
-    /// be signed yet: they have no bytes.
+    /// Returns the replica, including operations that are not durable yet. The latest local changes
+    /// may be unsigned, and then cannot be encoded.
     pub fn replica(&self) -> &Replica {
         &self.replica
     }
 
-    /// As [`replica`](Self::replica), with all changes signed: for whoever may want their bytes.
+    /// Like [`replica`](Self::replica), but signs all changes first so that they can be encoded.
     pub fn signed_replica(&mut self) -> &Replica {
         self.replica.sign();
         &self.replica
     }
 
-    /// Empties a bundle, and answers with the changes to be pushed.
+    /// Drains a push batch and returns the changes to push.
     pub fn unbundle(&self, bundle: &mut Bundle, now: Duration) -> Vec<SignedChange> {
         bundle.take(&self.replica.key, now)
     }
 
-    /// What is being committed now.
+    /// Returns the commit in flight.
     pub fn committing(&self) -> Option<&Commit> {
         self.committing.as_ref().map(|(commit, _)| &**commit)
     }
 
-    /// How many answers the next commit still has room for: while there is none, callers wait. There
-    /// is none, either, while this node returns.
+    /// Returns how many more replies the next commit can take. Callers must wait while this is 0,
+    /// which it also is during a resync.
     pub fn room(&self) -> usize {
         if !self.returning.is_empty() || self.next.is_some() {
             return 0;
@@ -184,12 +184,13 @@ impl<R> Desk<R> {
         GROUP_MAX.saturating_sub(self.gathering.replies.len())
     }
 
-    /// Writes as one commit, as [`Replica::write_all`]. With `receipt`, the other nodes are asked
-    /// to say when they have the changes. Where a document says already what an edit sets, the
-    /// changes that say it are pushed again.
+    /// Applies `edits` as one commit; see [`Replica::write_all`].
+    ///
+    /// If `receipt` is set, peers are asked to confirm that they have stored the changes. For an
+    /// edit that changes nothing, the existing changes with those values are then pushed again.
     ///
     /// # Errors
-    /// [`WriteError`], and nothing changed.
+    /// [`WriteError`] if the write is rejected. Nothing is changed.
     pub fn write(
         &mut self,
         edits: Vec<(Path, Edit)>,
@@ -208,7 +209,7 @@ impl<R> Desk<R> {
         for (written, fields) in written.iter().zip(&touched) {
             match &written.change {
                 Some(change) => drop(asked.insert(change.dot)),
-                // Other nodes may lack the earlier changes that say the same.
+                // Peers may lack the earlier changes that set the same values.
                 None => {
                     let standing = saying(&self.replica, &written.path, fields);
                     asked.extend(standing.keys());
@@ -220,7 +221,7 @@ impl<R> Desk<R> {
         Ok(Accepted { written, asked })
     }
 
-    /// Merges changes from elsewhere, as [`Replica::merge`]. Answers with whether all were taken.
+    /// Merges changes from peers; see [`Replica::merge`]. Returns whether all were accepted.
     pub fn merge(
         &mut self,
         changes: impl IntoIterator<Item = SignedChange>,
@@ -230,7 +231,7 @@ impl<R> Desk<R> {
         self.bring(changes, |replica, change| replica.merge(change, relay, now))
     }
 
-    /// As [`merge`](Self::merge), for changes that each prove something, such as an admission, as
+    /// Like [`merge`](Self::merge), for changes that serve as proof, such as an admission; see
     /// [`Replica::merge_proof`].
     pub fn merge_proof(
         &mut self,
@@ -255,8 +256,9 @@ impl<R> Desk<R> {
         all
     }
 
-    /// Writes what merges have called for ([`Outputs::testimony`]), so that it gets on disk together with
-    /// them. `incarnation` draws a number at random. Answers with what could not be written.
+    /// Writes the equivocation evidence that earlier merges produced ([`Outputs::testimony`]), so
+    /// that it is committed with them. `incarnation` supplies a random number. Returns the errors
+    /// of any failed writes.
     pub fn testify(&mut self, mut incarnation: impl FnMut() -> u64, now: Now) -> Vec<WriteError> {
         let testimony = mem::take(&mut self.gathering.outputs.testimony);
         let write = |(path, edit)| {
@@ -266,14 +268,14 @@ impl<R> Desk<R> {
         testimony.into_iter().filter_map(write).collect()
     }
 
-    /// Takes over what a peer has seen at the end of a session, as [`Replica::absorb`].
+    /// Adopts a peer's version vector at the end of a sync session; see [`Replica::absorb`].
     pub fn absorb(&mut self, seen: &Seen) {
         let outputs = self.replica.absorb(seen);
         self.gather(outputs);
     }
 
-    /// Adds a cut to which all members have agreed, as [`Replica::add`]. Answers with whether this
-    /// node could add it.
+    /// Applies a GC round that all members have acknowledged; see [`Replica::add`]. Returns whether
+    /// it could be applied.
     pub fn add(&mut self, agreed: &Agreed) -> bool {
         let outputs = self.replica.add(agreed);
         let added = outputs.is_some();
@@ -281,23 +283,24 @@ impl<R> Desk<R> {
         added
     }
 
-    /// Agrees to a cut, as [`Replica::agree`].
+    /// Acknowledges a GC proposal; see [`Replica::agree`].
     ///
     /// # Errors
-    /// [`Objection`](super::Objection).
+    /// [`Objection`](super::Objection) if this node rejects the proposal.
     pub fn agree(&mut self, cut: &Cut) -> Result<Consent, super::Objection> {
         self.replica.agree(cut)
     }
 
-    /// Has this node return, as [`Replica::returned`], once all that was decided is on disk, unless it
-    /// stands on as high a floor by then. The
-    /// answer is given when the return is on disk, too. Until then nothing more can be asked: see
-    /// [`room`](Self::room).
+    /// Queues a resync from a member's snapshot; see [`Replica::returned`].
+    ///
+    /// The resync starts once all pending operations are durable, and is skipped if the local GC
+    /// watermark has caught up by then. `reply` is released when the resync is durable. Until then
+    /// no requests are accepted; see [`room`](Self::room).
     pub fn take_over(&mut self, holdings: Holdings, now: Now, reply: R) {
         self.returning.push_back(Returning { holdings, now, reply });
     }
 
-    /// Forgets history, as [`Replica::compact`]. Answers with how many changes are forgotten or
+    /// Evicts history; see [`Replica::compact`]. Returns the number of changes that were evicted or
     /// abridged.
     pub fn compact(&mut self) -> u64 {
         let outputs = self.replica.compact();
@@ -307,16 +310,15 @@ impl<R> Desk<R> {
         forgotten as u64
     }
 
-    /// Keeps the answer to a decided request until all that was decided so far is on disk. This
-    /// holds also where the request changed nothing, for what it found may not be on disk yet.
+    /// Holds a reply until all operations so far are durable. This is needed even if the request
+    /// changed nothing, because the state that it saw may not be durable yet.
     pub fn answer_after_commit(&mut self, reply: R) {
         debug_assert!(self.lost.is_none(), "nothing is decided upon what is lost");
         self.gathering.replies.push(reply);
     }
 
-    /// Takes in the answer to a read of the replica, and gives it back where the caller may have it
-    /// at once. While a write of this node is not on disk yet, the answer may show that write, so
-    /// it waits for the commit.
+    /// Returns the reply to a read if it may be sent immediately. While a local write is not
+    /// durable, the reply could reveal that write, so it is held until the commit.
     #[must_use = "an answer that comes back is to be given"]
     pub fn answer_read(&mut self, reply: R) -> Option<R> {
         let writing = self.committing.as_ref().is_some_and(|(_, group)| group.writes);
@@ -327,14 +329,14 @@ impl<R> Desk<R> {
         None
     }
 
-    /// When [`tell_overdue`](Self::tell_overdue) has something to tell (monotonic); none where
-    /// nothing waits.
+    /// Returns the monotonic time at which to call [`tell_overdue`](Self::tell_overdue), or `None`
+    /// if nothing is waiting.
     pub fn overdue_at(&self) -> Option<Duration> {
         self.replica.overdue_at().into_iter().chain(self.replica.trials_due()).min()
     }
 
-    /// Lets the changes be told that have waited too long for the rest of their commit, and the trials
-    /// that are over. Answers with the former.
+    /// Queues notifications for expired trials, and for changes that have waited too long for the
+    /// rest of their commit. Returns those changes.
     pub fn tell_overdue(&mut self, now: Now) -> &[SignedChange] {
         if self.replica.trials_due().is_some_and(|due| due <= now.mono) {
             let outputs = self.replica.end_trials(now);
@@ -354,8 +356,8 @@ impl<R> Desk<R> {
         self.gathering.outputs.extend(outputs);
     }
 
-    /// What the owner has to do next. None while a commit runs, between [`failed`](Self::failed)
-    /// and [`reloaded`](Self::reloaded), and where nothing was decided.
+    /// Returns the owner's next action. Returns `None` while a commit is in flight, between
+    /// [`failed`](Self::failed) and [`reloaded`](Self::reloaded), and if nothing is pending.
     pub fn proceed(&mut self) -> Option<Next<R>> {
         if self.committing.is_some() || self.lost.is_some() {
             return None;
@@ -374,9 +376,12 @@ impl<R> Desk<R> {
         Some(Next::Commit(commit))
     }
 
-    /// The news of the commit that runs, or else of the next one, where watchers need not wait for this disk: settings
-    /// that were written alone, and that other nodes have on their disks. If the commit fails, they are told once more
-    /// when they come again, and from then on nothing is told early.
+    /// Takes the notifications that need not wait for the local disk, from the commit in flight or
+    /// else the next one. These are standalone settings changes that are already durable on another
+    /// node.
+    ///
+    /// If the commit fails, the changes are notified a second time when they arrive again, and
+    /// early notification is disabled from then on.
     pub fn tell_early(&mut self) -> Vec<SignedChange> {
         let group = self.committing.as_mut().map_or(&mut self.gathering, |(_, group)| group);
         let is_plain =
@@ -388,7 +393,8 @@ impl<R> Desk<R> {
         if waits { Vec::new() } else { mem::take(&mut group.outputs.notify) }
     }
 
-    /// Whether the next commit has something for the disk, and nothing to send or to tell afterwards.
+    /// Returns whether the next commit only writes to disk, with nothing to send or notify
+    /// afterwards.
     pub fn is_silent(&self) -> bool {
         let Outputs { commit, send, notify, ended, .. } = &self.gathering.outputs;
         !commit.is_empty() && [send, notify, ended].iter().all(|told| told.is_empty())
@@ -398,7 +404,7 @@ impl<R> Desk<R> {
         let Returning { holdings, now, reply } = returning;
         let mut group = Group { replies: vec![reply], ..Group::default() };
         if holdings.floor.mark() <= self.replica.stored_floor().mark() {
-            // Another return, or a cut, has brought this node there meanwhile.
+            // Another resync or a GC round has already brought this node up to date.
             return Next::Speak(speech(group, false));
         }
         let Return { replica, commit, news } = self.replica.returned(holdings, now);
@@ -409,10 +415,10 @@ impl<R> Desk<R> {
         Next::Commit(commit)
     }
 
-    /// The commit that runs is on disk. Answers with what may leave the desk now.
+    /// Reports that the commit in flight is durable. Returns the outputs that may now be released.
     ///
     /// # Panics
-    /// Where no commit runs.
+    /// If no commit is in flight.
     pub fn committed(&mut self) -> Speech<R> {
         let (commit, group) = self.committing.take().expect("a commit that ends has begun");
         let next = self.next.take();
@@ -424,12 +430,12 @@ impl<R> Desk<R> {
         Speech { anew, ..speech(group, true) }
     }
 
-    /// The commit that runs has failed, and with it all that was decided meanwhile. Gives back the
-    /// answers of all callers that waited: nothing that they asked for took place. Until
-    /// [`reloaded`](Self::reloaded) the desk must not be asked for anything.
+    /// Reports that the commit in flight failed, which also discards the pending group. Returns the
+    /// replies of all waiting callers, none of whose requests took effect. No requests may be
+    /// submitted until [`reloaded`](Self::reloaded).
     ///
     /// # Panics
-    /// Where no commit runs.
+    /// If no commit is in flight.
     pub fn failed(&mut self) -> Vec<R> {
         let (_, failed) = self.committing.take().expect("a commit that ends has begun");
         let gathered = mem::take(&mut self.gathering);
@@ -440,9 +446,11 @@ impl<R> Desk<R> {
         failed.replies.into_iter().chain(gathered.replies).chain(returning).collect()
     }
 
-    /// Goes on from what the disk holds after a failed commit. Answers with the changes on disk
-    /// that were never told: the owner tells them now. From here on this process writes under a new
-    /// incarnation, because nobody can know whether the failed commit is on disk after all.
+    /// Continues from the state on disk after a failed commit. Returns the stored changes that were
+    /// never notified, for the owner to notify now.
+    ///
+    /// The process writes under a new incarnation from here on, because the failed commit may have
+    /// reached the disk after all.
     pub fn reloaded(&mut self, replica: Replica) -> Vec<SignedChange> {
         let before = mem::replace(&mut self.replica, replica);
         let unsaid = self.lost.take().unwrap_or_default();
@@ -450,7 +458,7 @@ impl<R> Desk<R> {
     }
 }
 
-/// What may leave the desk of a group that is on disk.
+/// Converts a durable group into its outputs.
 fn speech<R>(group: Group<R>, stored: bool) -> Speech<R> {
     let Group { outputs: Outputs { send, notify, ended, .. }, asked, replies, .. } = group;
     let (ask, push) = match asked.is_empty() {
@@ -460,7 +468,7 @@ fn speech<R>(group: Group<R>, stored: bool) -> Speech<R> {
     Speech { news: notify, ended, push, ask, replies, stored, anew: false }
 }
 
-/// The changes that say what these fields of a document show.
+/// Returns the changes that set the current values of `fields`.
 fn saying(replica: &Replica, path: &Path, fields: &BTreeSet<Field>) -> BTreeMap<Dot, SignedChange> {
     let shown = replica.document(path).into_iter().flat_map(|document| document.fields());
     let shown = shown.filter(|(field, _, _)| fields.contains(*field));

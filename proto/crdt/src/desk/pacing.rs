@@ -1,62 +1,67 @@
-//! How long a commit waits for company.
+//! The group-commit delay: how long a commit waits for more work.
 //!
-//! Each commit costs a sync here, and a packet and a signature check on every other node. So changes of others that
-//! nobody waits for ride on the next commit, and writers that came together last time are waited for, as journaling
-//! file systems do. A writer that was alone never waits.
+//! Each commit costs a local fsync, plus a packet and a signature check on every peer. So remote
+//! changes that no caller is waiting for are left for the next commit. And, as in journaling file
+//! systems, a commit waits for as many concurrent writers as the previous one had. A lone writer
+//! never waits.
 
 use std::time::Duration;
 
-/// How long changes of other nodes may stay off the disk. Their writers have them on theirs.
+/// How long remote changes may stay in memory only. They are already durable on their writers.
 const MERGES_WAIT: Duration = Duration::from_millis(10);
 
-/// The same for a node that writes itself: its next write is likely to take them along.
+/// The same delay for a node that is itself writing, whose next write will probably commit them.
 const MERGES_WAIT_FOR_WRITE: Duration = Duration::from_millis(50);
 
-/// A node counts as one that writes if two commits of its writes ended within this time before now.
+/// A node counts as writing if two commits with local writes finished within this window.
 const WRITING: Duration = Duration::from_millis(250);
 
-/// For how many pushes the longer wait holds. A peer can have only 16 pushes waiting for a commit, so a
-/// long wait would hold up a peer that pushes often.
+/// Maximum number of queued pushes for which the longer delay applies. A peer may have only 16
+/// pushes waiting for a commit, so a long delay would stall a peer that pushes often.
 const PUSHES_WAITING_MAX: usize = 8;
 
-/// How long a write waits for other writers: so many times as long as the last commit took, and at most.
+/// How long a write waits for other writers, as a multiple of the last commit's duration, and
+/// (below) its upper limit.
 const WRITERS_WAIT_COMMITS: u32 = 3;
 const WRITERS_WAIT_MAX: Duration = Duration::from_millis(10);
 
-/// What is known of the next commit and of the last one. Times are on the monotonic clock.
+/// Decides when the next commit starts, based on its contents and on the previous commits. All
+/// times are monotonic.
 #[derive(Debug, Default)]
 pub struct Pacing {
-    /// How many writes the next commit has.
+    /// Number of local writes in the next commit.
     writes: usize,
-    /// How many pushes of other nodes it has.
+    /// Number of pushes from peers in the next commit.
     pushes: usize,
-    /// Whether anybody but a writer waits for it.
+    /// Whether a caller other than a writer is waiting for the next commit.
     is_urgent: bool,
-    /// How many writes the running commit has, and when it began.
+    /// The number of writes in the commit in flight, and its start time.
     running: (usize, Duration),
-    /// How many writers are expected, and until when.
+    /// The number of writers expected, and the deadline for them.
     expected: (usize, Duration),
-    /// When the last two commits of writes ended, the earlier one first.
+    /// When the last two commits with local writes finished, oldest first.
     written: [Option<Duration>; 2],
 }
 
 impl Pacing {
-    /// A write of this node joins the next commit.
+    /// Records that a local write joined the next commit.
     pub fn write(&mut self) {
         self.writes += 1;
     }
 
-    /// A push of another node joins the next commit.
+    /// Records that a peer's push joined the next commit.
     pub fn push(&mut self) {
         self.pushes += 1;
     }
 
-    /// Somebody who is no writer waits for the next commit.
+    /// Records that a caller other than a writer is waiting, so the next commit must not be
+    /// delayed.
     pub fn hurry(&mut self) {
         self.is_urgent = true;
     }
 
-    /// Until when the next commit waits, which could have begun `since` then.
+    /// Returns when the next commit should start. `since` is the earliest time at which it could
+    /// have started.
     pub fn until(&self, since: Duration, is_silent: bool) -> Duration {
         let is_writing = self.written[0].is_some_and(|written| since < written + WRITING);
         let awaits_write = is_writing && self.pushes <= PUSHES_WAITING_MAX;
@@ -69,13 +74,14 @@ impl Pacing {
         }
     }
 
-    /// The next commit begins.
+    /// Records that a commit has started.
     pub fn begin(&mut self, now: Duration) {
         self.running = (std::mem::take(&mut self.writes), now);
         (self.pushes, self.is_urgent) = (0, false);
     }
 
-    /// The commit is on disk. Its writers are expected back soon. Answers with how long it took.
+    /// Records that the commit is durable, and expects its writers to write again soon. Returns the
+    /// commit's duration.
     pub fn end(&mut self, now: Duration) -> Duration {
         let (writes, took) = (self.running.0, now.saturating_sub(self.running.1));
         if writes > 0 {

@@ -1,5 +1,5 @@
-//! The desk tells nothing that is not on disk, whatever callers ask in whatever order, and however
-//! commits end.
+//! Tests that the write pipeline releases only durable state, for any order of requests and any
+//! commit outcome.
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -8,14 +8,13 @@ use super::*;
 use crate::laws::{DC, actor, field, key, now, replica, set};
 use crate::{Floor, HOLD_MAX, Limits, Vector};
 
-/// The documents of these tests.
 const PATHS: [&str; 3] = ["a", "b", "c"];
 
 fn path(n: usize) -> Path {
     PATHS[n % PATHS.len()].parse().unwrap()
 }
 
-/// Limits with so little history that the replica forgets all the time.
+/// Returns limits with so little history that the replica evicts constantly.
 fn limits() -> Limits {
     let history_age = Duration::ZERO;
     Limits { history_changes: 1, history_age, history_bytes: 0, ..Limits::default() }
@@ -42,7 +41,7 @@ fn dots(changes: &[SignedChange]) -> Vec<Dot> {
     changes.iter().map(|change| change.dot).collect()
 }
 
-/// Changes of one commit by another node.
+/// Returns the changes of one commit by another node.
 fn together(paths: &[usize]) -> Vec<SignedChange> {
     let edits = paths.iter().map(|n| (path(*n), set(1, 1))).collect();
     let (_, outputs) = replica(0).write_all(edits, actor(), 1, now(1000)).unwrap();
@@ -124,8 +123,8 @@ fn what_waited_too_long_for_the_rest_of_its_commit_is_told() {
     assert_eq!(desk.overdue_at(), None);
 }
 
-/// The change that completed a commit was lost with a disk that failed. The other changes of that
-/// commit, which were on disk before, counted as told, and no watcher heard of them.
+/// The change that completes a multi-document commit is lost in a failed disk write. The commit's
+/// earlier changes must not count as notified, or watchers would never see them.
 #[test]
 fn what_a_failed_commit_was_about_to_complete_is_told_when_the_rest_comes_again() {
     let mut desk = desk();
@@ -148,12 +147,12 @@ fn what_a_failed_commit_was_about_to_complete_is_told_when_the_rest_comes_again(
     assert_eq!(dots(&desk.committed().news), dots(&changes));
 }
 
-/// What a disk holds.
+/// A model of the state on disk.
 #[derive(Debug, Default)]
 struct Disk {
     changes: BTreeMap<Dot, Arc<[u8]>>,
     seen: Vector,
-    /// All changes that it ever held, also those that are superseded by now.
+    /// Every change that was ever stored, including superseded ones.
     ever: BTreeSet<Dot>,
 }
 
@@ -186,7 +185,7 @@ impl Disk {
     }
 }
 
-/// What is asked of a desk, and what becomes of its commits.
+/// A request to the pipeline, or the outcome of a commit.
 #[derive(Debug, Clone)]
 enum Input {
     Write {
@@ -206,7 +205,7 @@ enum Input {
     Wait,
     Next,
     Committed,
-    /// The commit fails. With `kept`, it is on disk all the same.
+    /// The commit fails. If `kept` is set, it reaches the disk anyway.
     Failed {
         kept: bool,
     },
@@ -230,7 +229,7 @@ fn inputs() -> impl Strategy<Value = Vec<Input>> {
     prop::collection::vec(input, 1..60)
 }
 
-/// Two other nodes, and all that they wrote.
+/// Returns two other nodes and all their changes.
 fn peers() -> ([Replica; 2], Vec<SignedChange>) {
     let mut peers = [replica(0), replica(1)];
     let mut changes = Vec::new();
@@ -246,17 +245,17 @@ fn peers() -> ([Replica; 2], Vec<SignedChange>) {
     (peers, changes)
 }
 
-/// An answer to a caller, with the changes that must be on disk before it is given.
+/// A reply to a caller, with the changes that must be durable before it is sent.
 #[derive(Debug)]
 enum Reply {
-    /// A request was decided when the replica held the changes `upon`, and wrote the changes
+    /// A request was applied while the replica held the changes `upon`, and produced the changes
     /// `wrote`.
     Decided { upon: BTreeSet<Dot>, wrote: BTreeSet<Dot> },
-    /// A read showed these writes of this node.
+    /// A read saw these local writes.
     Showed(BTreeSet<Dot>),
 }
 
-/// The owner of a desk, who checks all that it says.
+/// Drives a pipeline and checks all of its outputs.
 struct Owner {
     desk: Desk<Reply>,
     disk: Disk,
@@ -282,7 +281,7 @@ impl Owner {
         }
     }
 
-    /// The changes that the replica holds, on disk or not.
+    /// Returns the changes in the replica, durable or not.
     fn decided(&self) -> BTreeSet<Dot> {
         let log = self.desk.replica().log.iter();
         log.flat_map(|(writer, log)| log.keys().map(|seq| Dot { writer: *writer, seq: *seq }))
@@ -396,7 +395,7 @@ impl Owner {
         }
     }
 
-    /// Brings all that is under way to its end.
+    /// Finishes all pending work.
     fn rest(&mut self) {
         for input in [Input::Committed, Input::Wait] {
             self.take(input, &[], &[]);

@@ -1,4 +1,5 @@
-//! What a document need not name or keep any more once every member holds it.
+//! Causal stability: trims causal contexts and collects tombstones once every member has stored the
+//! changes.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +11,14 @@ use crate::sizes::Role;
 use crate::vector::{Dot, Vector};
 
 impl Document {
-    /// Lets later writes name less: not what `held` covers and a covered change had superseded.
+    /// Trims the causal context of future writes, by dropping the dots that `held` covers and that
+    /// a covered change has superseded.
     ///
-    /// A write names what its writer saw, so that no member shows a superseded change beside it. Every
-    /// member holds the covered changes, or changes that superseded them in turn, and so has
-    /// superseded all that they name. Only a change must still be named that some member may keep for
-    /// the sake of another field: a node that reads its disk again would take it for a new one.
+    /// A write references what its writer saw, so that no member shows a superseded change as a
+    /// sibling. Every member has the covered changes or their successors, and so already treats
+    /// everything that they reference as superseded. The exception is a change that some member may
+    /// still store for another field: it must stay referenced, or a node would treat it as new
+    /// after reloading from disk.
     pub(crate) fn settle(&mut self, held: &impl Fn(&Dot) -> bool) {
         let rare = [&self.removals, &self.tombs].map(|register| register.has_seen_nothing());
         if rare == [true; 2] && self.fields.values().all(Register::has_seen_nothing) {
@@ -64,14 +67,14 @@ impl Document {
         self.fields.retain(|_, register| !register.is_empty());
     }
 
-    /// Whether other changes have superseded all values that a change leaves out, or the change
-    /// itself.
+    /// Returns whether the change, or at least every value that it omits, is superseded.
     pub(crate) fn can_do_without(&self, change: &SignedChange) -> bool {
         let role = self.history.get(&change.stamp()).map(Kept::role);
         role == Some(Role::History) || self.has_superseded_what_is_left_out_of(change)
     }
 
-    /// The changes that only say that something is gone, and which of them can be forgotten.
+    /// Returns a view of the document's tombstones: changes that only delete a field or the
+    /// document.
     pub(crate) fn markers(&self) -> Markers<'_> {
         let mut touched: BTreeMap<&Field, usize> = BTreeMap::new();
         for kept in self.history.values().filter(|kept| kept.role() != Role::History) {
@@ -80,9 +83,8 @@ impl Document {
         Markers { document: self, touched }
     }
 
-    /// Forgets a change that only says that something is gone, with what it had superseded: the
-    /// superseded changes that are not later and that `held` covers. Answers with the forgotten
-    /// changes.
+    /// Drops a tombstone, along with the superseded changes that are not newer and that `held`
+    /// covers. Returns the dropped changes.
     pub(crate) fn forget_marker(
         &mut self,
         marker: &SignedChange,
@@ -112,22 +114,22 @@ impl Document {
         forgotten
     }
 
-    /// Whether no change is kept.
+    /// Returns whether the document has no stored changes.
     pub(crate) fn is_empty(&self) -> bool {
         self.history.is_empty()
     }
 }
 
-/// The changes of one document that only say that something is gone.
+/// The tombstones of one document, for deciding which can be collected.
 pub(crate) struct Markers<'d> {
     document: &'d Document,
-    /// How many changes that are not wholly superseded touched each field.
+    /// For each field, the number of changes to it that are not fully superseded.
     touched: BTreeMap<&'d Field, usize>,
 }
 
 impl<'d> Markers<'d> {
-    /// Those from before `before_ms`, earliest first. Of a document that still shows something, the
-    /// `keep` latest changes that show nothing are left out, as its history is kept.
+    /// Returns the tombstones older than `before_ms`, oldest first. If the document still exists,
+    /// its newest `keep` non-live changes are retained as history and excluded.
     pub(crate) fn old(&self, keep: usize, before_ms: u64) -> Vec<&'d SignedChange> {
         let silent = self.document.history.values().filter(|kept| kept.role() != Role::Live);
         let silent: Vec<&Kept> = silent.collect();
@@ -137,9 +139,8 @@ impl<'d> Markers<'d> {
         markers.take_while(|change| change.at.wall_ms() < before_ms).collect()
     }
 
-    /// Whether nothing needs this change. That is so where every member holds it and all that it
-    /// names (`held`), and where no change is kept here that would show again without it, or that is
-    /// in conflict with it.
+    /// Returns whether a tombstone can be dropped. Every member must have it and everything that it
+    /// references (`held`), and no stored change may conflict with it or reappear without it.
     pub(crate) fn can_go(&self, marker: &SignedChange, held: &impl Fn(&Dot) -> bool) -> bool {
         if !held(&marker.dot) || !marker.names().all(held) {
             return false;
@@ -158,7 +159,7 @@ impl<'d> Markers<'d> {
         if !marker.unset.iter().filter(stands).all(is_alone) {
             return false;
         }
-        // A removal that stays must still be named by a change that had seen it.
+        // A removal that stays must still be referenced by some change that has seen it.
         let of_role = |role| document.history.values().filter(move |kept| kept.role() == role);
         let live = || of_role(Role::Live).map(|kept| &*kept.change);
         let others = of_role(Role::Marker).map(|kept| &*kept.change);
@@ -171,7 +172,7 @@ impl<'d> Markers<'d> {
     }
 }
 
-/// Whether a change was made with knowledge of a removal.
+/// Returns whether `change` has seen the given removal.
 fn knew(change: &Change, removal: &Dot) -> bool {
     change.removals_seen.iter().any(|seen| seen.stands_for(removal))
 }

@@ -1,5 +1,5 @@
-//! Trials in a document: what shows while they last, and after they end
-//! ([`crate::change::Trial`]).
+//! Trials (confirmed commits) in a document: the field values while they are pending and after they
+//! expire. See [`crate::change::Trial`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,34 +11,35 @@ use crate::path::Field;
 use crate::sizes::Role;
 use crate::vector::Dot;
 
-/// A change that holds for a while.
+/// A trial that is neither confirmed nor expired.
 #[derive(Debug, Clone)]
 pub struct Tried<'d> {
     /// The change.
     pub change: &'d SignedChange,
-    /// The fields in which nothing has superseded it.
+    /// The fields whose current value it determines.
     pub fields: BTreeSet<&'d Field>,
 }
 
-/// How trials count in an earlier state of a document.
+/// How pending trials are treated when an earlier state of a document is reconstructed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trials {
-    /// As they stood then: for who looks.
+    /// As they were at that time. Used for viewing.
     AsThen,
-    /// As if they were over: for who goes back there. A value that was only tried must not come to stay so.
+    /// As if they had expired. Used for rollback, which must not make an unconfirmed value
+    /// permanent.
     Over,
 }
 
 impl Trials {
-    /// Until when trials that end have ended in the state of this time.
+    /// Returns the time up to which trials count as expired in the state at `at_ms`.
     pub(super) fn end_ms(self, at_ms: u64) -> u64 {
         if self == Self::Over { u64::MAX } else { at_ms }
     }
 }
 
 impl Document {
-    /// Ends the trials that are over at this time (milliseconds since 1970): their fields show again what
-    /// they held before. Answers with the trials by which something shows now that did not show before.
+    /// Expires the trials that are due at `now_ms` (milliseconds since the Unix epoch), restoring
+    /// their fields' previous values. Returns those that were still in effect.
     pub(crate) fn end_trials(&mut self, now_ms: u64) -> Vec<SignedChange> {
         if !self.has_trials {
             return Vec::new();
@@ -58,20 +59,22 @@ impl Document {
         told
     }
 
-    /// Whether a trial that is over still takes room, though it shows nothing.
+    /// Returns whether an expired trial still occupies space that cannot be evicted.
     pub(crate) fn keeps_ended(&self) -> bool {
         self.has_trials
             && self.history.values().any(|kept| kept.is_over && kept.role() != Role::History)
     }
 
-    /// What the document holds once its trials are over; `None` where nothing is tried.
+    /// Returns the field values as they will be once all trials expire, or `None` if no trial is
+    /// pending.
     pub fn after_trials(&self) -> Option<BTreeMap<Field, Value>> {
         let tries = !self.trials().is_empty();
         let lasting = |field: &Field| Some((field.clone(), self.lasting(field)?.clone()));
         tries.then(|| self.fields.keys().filter_map(lasting).collect())
     }
 
-    /// Who gave a field the value that it shows: a trial that is over shows what another change wrote.
+    /// Returns the dot of the change that originally wrote a field's value. For an expired trial,
+    /// that is the change whose value it restored.
     pub(super) fn author(&self, field: &Field, value: &Value, change: &SignedChange) -> Dot {
         if !self.is_over(change) {
             return change.dot;
@@ -84,7 +87,7 @@ impl Document {
         changes.find(wrote).map_or(change.dot, |other| other.dot)
     }
 
-    /// Ends the trials that have ended in another copy of this document.
+    /// Copies the expiry state of the trials from another copy of this document.
     pub(super) fn end_trials_of(&mut self, other: &Self) {
         if !self.has_trials {
             return;
@@ -95,7 +98,7 @@ impl Document {
         self.look_at_all();
     }
 
-    /// The trials that decide what a field shows and are not over, earliest first.
+    /// Returns the pending trials that determine a field's value, oldest first.
     pub fn trials(&self) -> Vec<Tried<'_>> {
         if !self.has_trials {
             return Vec::new();
@@ -112,15 +115,15 @@ impl Document {
         tried.filter(|tried| !tried.fields.is_empty()).collect()
     }
 
-    /// What makes the trials stay that are not over: their fields, with the values that they show; `None`
-    /// for those that are not there.
+    /// Returns the writes that would confirm all pending trials: each affected field with its
+    /// current value, or `None` if it is unset.
     pub fn confirming(&self) -> BTreeMap<Field, Option<Value>> {
         let fields = self.trials().into_iter().flat_map(|tried| tried.fields);
         fields.map(|field| (field.clone(), self.value(field.as_str()).cloned())).collect()
     }
 
-    /// What a field holds once all trials are over: what a new trial returns to. A write that is no trial
-    /// counts first, as it will then.
+    /// Returns the value of a field once all trials have expired, which is the value that a new
+    /// trial reverts to. A permanent write takes precedence over a trial, as it will then.
     pub(crate) fn lasting(&self, field: &Field) -> Option<&Value> {
         let siblings = self.fields.get(field)?.siblings().iter().rev();
         let mut open = siblings.filter(|change| self.hidden_by(change).is_none());
@@ -132,7 +135,8 @@ impl Document {
         }
     }
 
-    /// What a change gives a field now. A trial that is over gives it what it held before.
+    /// Returns the value that `change` currently gives `field`. For an expired trial, that is the
+    /// restored value.
     pub(super) fn said<'d>(&'d self, change: &'d SignedChange, field: &Field) -> Option<&'d Value> {
         match change.trial.as_ref().filter(|_| self.is_over(change)) {
             Some(trial) => trial.before.get(field),
@@ -140,12 +144,12 @@ impl Document {
         }
     }
 
-    /// Whether a change is a trial that is over.
+    /// Returns whether `change` is an expired trial.
     pub fn is_over(&self, change: &SignedChange) -> bool {
         change.trial.is_some() && self.history.get(&change.stamp()).is_some_and(|kept| kept.is_over)
     }
 
-    /// What the trials that are over add to the document's tag.
+    /// Returns the contribution of expired trials to the document's tag.
     pub(super) fn mark_of_ended(&self) -> u64 {
         let counts = |kept: &&Kept| kept.is_over && kept.role() != Role::History;
         let over = self.history.values().filter(counts);

@@ -1,5 +1,5 @@
-//! What takes back some changes of a document: how it would be without them. So is undone what a
-//! member wrote after its host was taken over.
+//! Selective undo: computes what a document would be without some of its changes. Used to revert
+//! the writes of a compromised member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,20 +10,20 @@ use crate::change::SignedChange;
 use crate::path::Field;
 use crate::vector::Dot;
 
-/// What a document needs so that it stands as if some of its changes had never been made.
+/// The writes that restore a document to its state without some of its changes.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Undoing {
-    /// The fields that get the value back which somebody else gave them.
+    /// Fields to restore to the value that another change had set.
     pub set: BTreeMap<Field, Value>,
-    /// The fields that nobody else had set.
+    /// Fields to delete, because no other change had set them.
     pub unset: BTreeSet<Field>,
-    /// The fields whose earlier value is not kept any more. They stay as they are.
+    /// Fields whose earlier value was evicted. They are left unchanged.
     pub lost: BTreeSet<Field>,
 }
 
 impl Document {
-    /// What takes back the changes for which `is_deed` holds. A field that shows what another change
-    /// set stays as it is.
+    /// Plans the undo of the changes selected by `should_undo`. A field whose current value comes
+    /// from another change is left alone.
     pub(crate) fn undoing(&self, is_deed: impl Fn(&Dot) -> bool) -> Undoing {
         let changes = self.history.values().map(|kept| &kept.change);
         let (deeds, others): (Vec<&SignedChange>, Vec<_>) =
@@ -33,7 +33,7 @@ impl Document {
             return undoing;
         }
         let mut then = Self::default();
-        // A trial that is over wrote nothing that stays.
+        // An expired trial leaves no permanent write.
         let (ended, lasting): (Vec<&SignedChange>, Vec<_>) =
             others.iter().partition(|change| self.is_over(change));
         let gone = [deeds.clone(), ended].concat();
@@ -52,8 +52,8 @@ impl Document {
                 undoing.lost.insert(field.clone());
                 continue;
             }
-            // What neither stands here nor was superseded by a deed was superseded by a change that
-            // is forgotten.
+            // A change that is neither a sibling nor superseded by an undone change must have been
+            // superseded by an evicted one.
             let was_there = |dot: Dot| {
                 self.siblings(field.as_str()).any(|sibling| sibling.dot == dot)
                     || named(&gone, field).any(|seen| seen.stands_for(&dot))
@@ -68,19 +68,20 @@ impl Document {
         undoing
     }
 
-    /// Whether any part of a change still decides what the document shows.
+    /// Returns whether any part of `change` is still in effect.
     pub fn is_in_force(&self, change: &SignedChange) -> bool {
         let holds = |field: &Field| self.siblings(field.as_str()).any(|c| c.dot == change.dot);
         change.touched().any(holds) || (change.remove && self.tombs.holds(&change.dot))
     }
 }
 
-/// The changes to a field that these changes had seen.
+/// Returns the dots that `changes` reference for `field`.
 fn named<'c>(changes: &'c [&SignedChange], field: &'c Field) -> impl Iterator<Item = &'c Dot> {
     changes.iter().filter_map(|change| change.based_on.get(field)).flatten()
 }
 
-/// Whether a change is the one that is meant, with its value for the field, or had seen it.
+/// Returns whether `change` has seen `dot` in `field`, or is itself that change and has not omitted
+/// the field's value.
 fn tells_of(change: &SignedChange, field: &Field, dot: &Dot) -> bool {
     let seen = change.based_on.get(field).into_iter().flatten();
     (change.dot == *dot && change.left_out().all(|left_out| left_out != field))

@@ -1,12 +1,12 @@
-//! Which characters of a name are marks, which belong to the letter before them, and which are
-//! invisible.
+//! Character classes for name validation: combining marks and invisible characters.
 
 use std::ops::RangeInclusive;
 
 use unicode_normalization::char::is_combining_mark;
 
-/// Unicode's property `Default_Ignorable_Code_Point` (DerivedCoreProperties.txt), which stays as it
-/// is for characters that exist; and the annotations of U+FFF9, which are to be hidden as well.
+/// Unicode's `Default_Ignorable_Code_Point` property (DerivedCoreProperties.txt), which is stable
+/// for assigned characters, plus the interlinear annotation characters from U+FFF9, which are also
+/// hidden.
 const INVISIBLE: [RangeInclusive<u32>; 18] = [
     0xad..=0xad,
     0x34f..=0x34f,
@@ -28,14 +28,13 @@ const INVISIBLE: [RangeInclusive<u32>; 18] = [
     0xe0000..=0xe0fff,
 ];
 
-/// Whether a character shows nothing by itself: a joiner, a space of no width, a change of
-/// direction, a filler, a choice of a variant.
+/// Returns whether a character is invisible on its own, such as a joiner, zero-width space,
+/// direction control, filler or variation selector.
 pub(super) fn is_invisible(c: char) -> bool {
     !c.is_ascii() && INVISIBLE.iter().any(|range| range.contains(&u32::from(c)))
 }
 
-/// Whether a character is written on or around the letter before it: an accent, a vowel sign, a
-/// tone.
+/// Returns whether a character is a combining mark, such as an accent, vowel sign or tone mark.
 pub(super) fn is_mark(c: char) -> bool {
     is_combining_mark(c)
 }

@@ -1,4 +1,4 @@
-//! What replicas say to each other, as the first version said it.
+//! Golden test of the replication wire format, as written by the first release.
 
 use peerage_types::codec::golden::{Sample, holds};
 use peerage_types::id::NodeId;

@@ -1,4 +1,4 @@
-//! `Access`: all that the Data Center has decided about who may do what, as one replica knows it.
+//! `Access`: the cluster's RBAC configuration, as known to one replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -19,31 +19,32 @@ use super::record::{MADE_ON, ROOT, Record, Subject, Touch, field};
 use super::role::{BuiltIn, RoleRef, Verbs};
 use super::token::{Scope, Token};
 
-/// How many sessions may be ended before their time at once; beyond that, all of the user are ended.
+/// Maximum number of individually revoked sessions. Beyond that, all of the user's sessions are
+/// revoked instead.
 const ENDED_MAX: usize = 1024;
 
-/// How many digits of an id name it. Fewer are taken for a name.
+/// Minimum length of an ID prefix. Shorter input is treated as a name.
 const DIGITS_MIN: usize = 8;
 
 /// The fields of a role's record.
 const NAME: &str = "name";
 const COMMENT: &str = "comment";
 const REMOVED: &str = "removed";
-/// The beginning of the fields that name the verbs of a role, one field for each.
+/// Prefix of the fields that list a role's verbs, one field per verb.
 const MAY: &str = "may:";
 
-/// A role that the Data Center has made for itself.
+/// A custom (user-defined) role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnRole {
-    /// Its id.
+    /// The role ID.
     pub id: RoleId,
-    /// Its name.
+    /// The role name.
     pub name: Name,
-    /// What an administrator noted.
+    /// An administrator's comment.
     pub comment: Option<String>,
-    /// The verbs that it surely has, which a grant gives.
+    /// The verbs that all concurrent writes agree on. Used by allow rules.
     pub sure: Verbs,
-    /// The verbs that it may have, which a forbid takes away.
+    /// The verbs in any concurrent write. Used by deny rules.
     pub maybe: Verbs,
     /// Whether it was removed.
     pub removed: bool,
@@ -65,8 +66,8 @@ impl OwnRole {
         }
     }
 
-    /// The edit of a role's record after which it has this name, this comment and these verbs;
-    /// `None` leaves them as they are. `before` is the role as it is.
+    /// Returns the edit that sets a role's name, comment and verbs. `None` leaves a value
+    /// unchanged. `before` is the current role.
     pub fn editing(
         before: Option<&Self>,
         name: Option<&str>,
@@ -108,8 +109,8 @@ impl Named for OwnRole {
     }
 }
 
-/// All that the Data Center has decided about who may do what. What was removed stays in it, since a
-/// forbid that names it still holds.
+/// The cluster's users, groups, roles, grants and tokens. Removed entries are kept, because deny
+/// rules that name them still apply.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Access {
     accounts: BTreeMap<UserId, Arc<Account>>,
@@ -121,17 +122,18 @@ pub struct Access {
 }
 
 impl Access {
-    /// Whether the record at this path is one of these.
+    /// Whether `path` is an RBAC record.
     pub fn reads(path: &Path) -> bool {
         path.as_str().starts_with(ROOT)
     }
 
-    /// Reads it out of a replica.
+    /// Builds the configuration from a replica.
     pub fn of(replica: &Replica) -> Self {
         Self::default().after(replica, replica.documents(ROOT).map(|(path, _)| path))
     }
 
-    /// As [`of`](Self::of) would read it after the documents at these paths have changed.
+    /// Returns the configuration updated for changes at these paths. Equivalent to
+    /// [`of`](Self::of).
     pub fn after<'p>(
         &self,
         replica: &Replica,
@@ -145,7 +147,7 @@ impl Access {
         access.settled()
     }
 
-    /// As it would be after these edits, which are written at this time.
+    /// Returns the configuration as it would be if `edits` were written at time `at`.
     pub fn edited(&self, replica: &Replica, edits: &[(Path, Edit)], at: Hlc) -> Self {
         let mut access = self.clone();
         for (path, edit) in edits {
@@ -199,17 +201,17 @@ impl Access {
         self
     }
 
-    /// The users, by id.
+    /// Returns the users, ordered by ID.
     pub fn accounts(&self) -> impl Iterator<Item = &Account> {
         self.accounts.values().map(|account| &**account).filter(|account| !account.removed)
     }
 
-    /// A user.
+    /// Returns a user, unless removed.
     pub fn account(&self, id: &UserId) -> Option<&Account> {
         self.accounts.get(id).map(|account| &**account).filter(|account| !account.removed)
     }
 
-    /// The user that a person means by a name or an id.
+    /// Looks up a user by name or ID.
     pub fn account_named(&self, text: &str) -> Option<&Account> {
         match text.parse() {
             Ok(id) => self.account(&id),
@@ -217,30 +219,30 @@ impl Access {
         }
     }
 
-    /// The user who signs in with this name.
+    /// Looks up a user by login name.
     pub fn account_of(&self, name: &str) -> Option<&Account> {
         self.accounts().find(|account| same_name(&account.name.shown, name))
     }
 
-    /// The name of a user, also of a removed one; the beginning of the id where nobody has it.
+    /// Returns a user's name, even if removed, or the short ID if unknown.
     pub fn name_of(&self, id: &UserId) -> String {
         self.accounts.get(id).map_or_else(|| id.short(), |account| account.name.shown.clone())
     }
 
-    /// The place that a person means by a path, such as `/nodes/pve-1`.
+    /// Parses a resource path such as `/nodes/pve-1`.
     ///
     /// # Errors
-    /// [`PlaceError`], with what to write instead.
+    /// [`PlaceError`], with a suggested correction.
     pub fn place(&self, path: &str, roster: &Roster) -> Result<Place, PlaceError> {
         Place::meant(path, roster, |name| self.account_named(name).map(|account| account.id))
     }
 
-    /// The path of a place as people write it, with names in place of ids.
+    /// Formats a resource path with names in place of IDs.
     pub fn name_of_place(&self, place: &Place, roster: &Roster) -> String {
         place.shown(roster, |id| self.name_of(id))
     }
 
-    /// A scope of a token as people write it, with names in place of ids.
+    /// Formats a token scope with names in place of IDs.
     pub fn name_of_scope(&self, scope: &Scope, roster: &Roster) -> String {
         match scope {
             Scope::Role(role, place) => {
@@ -250,23 +252,23 @@ impl Access {
         }
     }
 
-    /// The groups, by id.
+    /// Returns the groups, ordered by ID.
     pub fn groups(&self) -> impl Iterator<Item = &Group> {
         self.groups.values().map(|group| &**group).filter(|group| !group.removed)
     }
 
-    /// The group that a person means by a name or an id.
+    /// Looks up a group by name or ID.
     pub fn group_named(&self, text: &str) -> Option<&Group> {
         named(self.groups(), |group| group.id, text)
     }
 
-    /// The name of a group, also of a removed one.
+    /// Returns a group's name, even if removed.
     pub fn name_of_group(&self, id: &GroupId) -> String {
         self.groups.get(id).map_or_else(|| id.short(), |group| group.name.shown.clone())
     }
 
-    /// The names of groups that something was put into. A removed one is among them where a forbid
-    /// still reaches through it, with a part of its id, since another may have its name by now.
+    /// Returns the sorted names of these groups. A removed group is included if a deny rule still
+    /// applies through it, with its short ID appended because the name may have been reused.
     pub fn names_of_groups(&self, of: &Groups) -> Vec<String> {
         let mut names: Vec<_> = of.maybe.iter().filter_map(|id| self.name_in_list(id)).collect();
         names.sort();
@@ -283,7 +285,7 @@ impl Access {
         }
     }
 
-    /// The group that a person means by a name or an id, of those that something was put into.
+    /// Looks up a group by name or ID, preferring those in `of`.
     pub fn group_among(&self, of: &Groups, text: &str) -> Option<GroupId> {
         let is_it =
             |id: &&GroupId| self.name_in_list(id).is_some_and(|name| same_name(&name, text));
@@ -291,25 +293,25 @@ impl Access {
         listed.or_else(|| self.group_named(text).map(|group| group.id))
     }
 
-    /// How many groups stand one in the other in the longest row that goes through this one; more than
-    /// [`NESTING_MAX`](super::NESTING_MAX) where they stand in a circle.
+    /// Returns the length of the longest nesting chain through this group. Exceeds
+    /// [`NESTING_MAX`](super::NESTING_MAX) if there is a cycle.
     pub fn nesting_of_group(&self, id: GroupId) -> usize {
         nesting(&self.groups, id)
     }
 
-    /// The roles that the Data Center has made for itself, by id.
+    /// Returns the custom roles, ordered by ID.
     pub fn own_roles(&self) -> impl Iterator<Item = &OwnRole> {
         self.roles.values().map(|role| &**role).filter(|role| !role.removed)
     }
 
-    /// The role that a person means by a name or an id.
+    /// Looks up a role by name or ID.
     pub fn role_named(&self, text: &str) -> Option<RoleRef> {
         let own =
             || named(self.own_roles(), |role| role.id, text).map(|role| RoleRef::Own(role.id));
         BuiltIn::named(text).map(RoleRef::BuiltIn).or_else(own)
     }
 
-    /// The name of a role.
+    /// Returns a role's name.
     pub fn name_of_role(&self, role: &RoleRef) -> String {
         match role {
             RoleRef::BuiltIn(role) => role.name().to_owned(),
@@ -319,7 +321,7 @@ impl Access {
         }
     }
 
-    /// The verbs that a role gives in a grant, or takes away in a forbid.
+    /// Returns the verbs that a role allows, or denies if `forbid` is set.
     pub fn verbs(&self, role: &RoleRef, forbid: bool) -> Verbs {
         match role {
             RoleRef::BuiltIn(role) => role.verbs(),
@@ -331,12 +333,12 @@ impl Access {
         }
     }
 
-    /// The grants that nobody has ended, by id; without the defaults.
+    /// Returns the unrevoked grants, ordered by ID, excluding the defaults.
     pub fn grants(&self) -> impl Iterator<Item = &Grant> {
         self.grants.values().map(|grant| &**grant).filter(|grant| !grant.ended)
     }
 
-    /// The same as if no grant rested.
+    /// Returns a copy in which no grant is suspended.
     pub(super) fn without_rests(&self) -> Self {
         let mut access = self.clone();
         let resting = access.grants.values_mut().filter(|grant| grant.rests_until_ms.is_some());
@@ -344,17 +346,17 @@ impl Access {
         access
     }
 
-    /// All grants, also those that have ended, by id; without the defaults.
+    /// Returns all grants including revoked ones, ordered by ID, excluding the defaults.
     pub(super) fn any_grants(&self) -> impl Iterator<Item = &Grant> {
         self.grants.values().map(|grant| &**grant)
     }
 
-    /// A grant, also one that has ended.
+    /// Returns a grant, even if revoked.
     pub(super) fn any_grant(&self, id: &GrantId) -> Option<&Grant> {
         self.grants.get(id).map(|grant| &**grant)
     }
 
-    /// The grant whose id this is, or the only one whose id begins with these eight digits or more.
+    /// Looks up a grant by ID, or by a unique ID prefix of at least eight digits.
     pub fn grant_named(&self, text: &str) -> Option<&Grant> {
         if let Ok(id) = text.parse() {
             return self.any_grant(&id).filter(|grant| !grant.ended);
@@ -367,9 +369,11 @@ impl Access {
         alike.next().filter(|_| alike.next().is_none())
     }
 
-    /// The default grants that still hold for the users of a host. A default ends with the first
-    /// grant on / that is made to its rank there, so that ending that grant never gives more rights
-    /// again. A grant on a smaller place adds to it: who may grant there decides nothing elsewhere.
+    /// Returns the default grants still in effect for a host's local users.
+    ///
+    /// The first explicit grant on `/` to a rank permanently replaces its default, so revoking that
+    /// grant never restores rights. A grant on a narrower path only adds to the default, because
+    /// the right to grant there must not affect other paths.
     pub fn defaults_of(&self, host: NodeId) -> impl Iterator<Item = &'static Grant> {
         let names = move |grant: &Arc<Grant>, rank: Rank| match grant.to {
             Grantee::Local(of, on) => {
@@ -384,7 +388,7 @@ impl Access {
         })
     }
 
-    /// A person's words for whom a grant is for.
+    /// Formats a grantee for display.
     pub fn name_of_grantee(&self, to: &Grantee, node: impl Fn(&NodeId) -> String) -> String {
         match to {
             Grantee::User(id) => format!("user:{}", self.name_of(id)),
@@ -395,17 +399,17 @@ impl Access {
         }
     }
 
-    /// The tokens that nobody has revoked, by id.
+    /// Returns the unrevoked tokens, ordered by ID.
     pub fn tokens(&self) -> impl Iterator<Item = &Token> {
         self.tokens.values().map(|token| &**token).filter(|token| !token.revoked)
     }
 
-    /// A token.
+    /// Returns a token, unless revoked.
     pub fn token(&self, id: &TokenId) -> Option<&Token> {
         self.tokens.get(id).map(|token| &**token).filter(|token| !token.revoked)
     }
 
-    /// The token that a person means by a name or an id.
+    /// Looks up a token by name or ID.
     pub fn token_named(&self, text: &str) -> Option<&Token> {
         match text.parse() {
             Ok(id) => self.token(&id),
@@ -413,19 +417,19 @@ impl Access {
         }
     }
 
-    /// The name of a token, also of a revoked one.
+    /// Returns a token's name, even if revoked.
     pub fn name_of_token(&self, id: &TokenId) -> String {
         self.tokens.get(id).map_or_else(|| id.short(), |token| token.name.shown.clone())
     }
 
-    /// Whether a session was ended before its time.
+    /// Whether a session was revoked.
     pub fn has_ended(&self, session: &SessionId) -> bool {
         self.ended.contains_key(session)
     }
 
-    /// The edit that ends a session which would last until `ends_ms`: for [`Subject::Ended`]. It
-    /// forgets those that have ended by themselves meanwhile. `None` where too many are recorded: then
-    /// all of the user have to end.
+    /// Returns the edit for [`Subject::Ended`] that revokes a session expiring at `ends_ms`, and
+    /// prunes expired entries. Returns `None` if the list is full; all of the user's sessions must
+    /// then be revoked.
     pub fn ending(&self, session: SessionId, ends_ms: u64, now_ms: u64) -> Option<Edit> {
         let over = self.ended.iter().filter(|(_, ends_ms)| **ends_ms <= now_ms);
         let unset: BTreeSet<_> = over.map(|(id, _)| field(&id.to_string())).collect();
@@ -436,13 +440,13 @@ impl Access {
         Some(Edit { set, unset, ..Edit::default() })
     }
 
-    /// The edit that changes the record of a user or a group as it stands in the replica.
+    /// Returns the edit that applies an update to the current record of a user or group.
     pub fn changing(replica: &Replica, subject: Subject, wish: &Wish) -> Edit {
         wish.edit(&record(replica, subject).unwrap_or_default())
     }
 
-    /// The edits after which grants and tokens name the node `to` where they name `from`, whose place it
-    /// has taken.
+    /// Returns the edits that rewrite grants and tokens from the node `from` to its replacement
+    /// `to`.
     pub fn handing_over(replica: &Replica, from: NodeId, to: NodeId) -> Vec<(Path, Edit)> {
         let (from, to) = (from.to_string(), to.to_string());
         let renamed = |(path, document): (&Path, &Document)| {
@@ -452,10 +456,10 @@ impl Access {
                 _ => return None,
             };
             let mut said = Record::of(document)?.value(name)?.clone();
-            // Where it was made stays as it was.
+            // The node on which it was created is left unchanged.
             let made_on = said.as_object_mut()?.remove(MADE_ON);
             let text = said.to_string();
-            // An id of 64 hexadecimal digits is nothing else.
+            // Plain text replacement is safe: 64 hex digits cannot match anything else.
             let text = text.contains(&from).then(|| text.replace(&from, &to))?;
             let mut said: serde_json::Value = serde_json::from_str(&text).ok()?;
             said.as_object_mut()?.extend(made_on.map(|node| (MADE_ON.to_owned(), node)));
@@ -464,8 +468,8 @@ impl Access {
         replica.documents(ROOT).filter_map(renamed).collect()
     }
 
-    /// The forbids that name a role, or a group or one that it is in. The role or group cannot be
-    /// removed before they are ended, since people would take that for the end of the forbid.
+    /// Returns the deny rules that name a role, a group or one of its parent groups. These block
+    /// removal of the role or group, because users would assume that removing it lifts the rule.
     pub fn forbids_of(&self, subject: Subject) -> impl Iterator<Item = &Grant> {
         let groups = match subject {
             Subject::Group(id) => with_outer(&self.groups, id),
@@ -481,8 +485,8 @@ impl Access {
         })
     }
 
-    /// The edits that remove a user, a group or a role, and end the grants and tokens that are for
-    /// it alone.
+    /// Returns the edits that remove a user, group or role, and revoke the grants and tokens that
+    /// depend on it.
     pub fn removing(
         &self,
         replica: &Replica,
@@ -491,7 +495,7 @@ impl Access {
     ) -> Vec<(Path, Edit)> {
         let subject_record = record(replica, subject).unwrap_or_default();
         let is_for_it = |grant: &&Grant| match (subject, grant.to) {
-            // A forbid would let go of what it takes away.
+            // Revoking a deny rule would restore the rights that it denies.
             (Subject::Group(_) | Subject::Role(_), _) if grant.forbid => false,
             (Subject::User(id), Grantee::User(to)) => id == to,
             (Subject::Group(id), Grantee::Group(to)) => id == to,
@@ -513,8 +517,7 @@ fn record(replica: &Replica, subject: Subject) -> Option<Record> {
     Record::of(replica.document(&subject.path())?)
 }
 
-/// The one whose id this is, or else that shows this name, or else the only one whose id begins with
-/// this text.
+/// Finds an entry by exact ID, then by display name, then by unique ID prefix.
 fn named<'a, T: Named + 'a, I: Display>(
     all: impl Iterator<Item = &'a T>,
     id: impl Fn(&T) -> I,

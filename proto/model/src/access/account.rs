@@ -1,4 +1,4 @@
-//! Users and groups of the Data Center, as their records say.
+//! Cluster users and groups, decoded from their records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use super::codes::Codes;
 use super::names::{Name, Named};
 use super::record::{Record, Touch, field};
 
-/// How many groups may stand one in the other.
+/// Maximum nesting depth of groups.
 pub const NESTING_MAX: usize = 8;
 
-/// How long a comment or a mail address may be, in characters.
+/// Maximum length of a comment or email address, in characters.
 pub const COMMENT_CHARS_MAX: usize = 500;
 
 /// The fields of the records.
@@ -26,16 +26,16 @@ const DISABLED: &str = "disabled";
 const PASSWORD: &str = "password";
 const GENERATION: &str = "generation";
 const REMOVED: &str = "removed";
-/// The beginning of the fields that name the groups that something is in, one field for each.
+/// Prefix of the group membership fields, one field per group.
 const IN: &str = "in:";
 
-/// The groups that something is in. What gives a right takes the groups in which it surely is; what
-/// takes one away, those in which it may be.
+/// The group memberships of a user or group. Allow rules use the undisputed ones; deny rules use
+/// all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Groups {
-    /// The groups that all who wrote it name.
+    /// The groups that all concurrent writes agree on.
     pub sure: BTreeSet<GroupId>,
-    /// The groups that anyone names.
+    /// The groups in any concurrent write.
     pub maybe: BTreeSet<GroupId>,
 }
 
@@ -52,9 +52,9 @@ impl Groups {
         groups
     }
 
-    /// These groups, and those that they are in: of what surely is so, up to [`NESTING_MAX`] one in the
-    /// other. The two sides of a partition may have made a longer row, and a forbid reaches through all
-    /// of it.
+    /// Returns these groups plus their ancestors. `sure` is followed up to [`NESTING_MAX`] levels.
+    /// `maybe` is followed without limit, because a partition may have produced a longer chain and
+    /// deny rules must cover all of it.
     fn with_outer(&self, groups: &BTreeMap<GroupId, Arc<Group>>) -> Self {
         let is_there = |id: &GroupId| groups.get(id).is_some_and(|group| !group.removed);
         type Outer<'a> = &'a dyn Fn(&Group) -> BTreeSet<GroupId>;
@@ -78,34 +78,34 @@ impl Groups {
     }
 }
 
-/// A user of the Data Center.
+/// A cluster user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Account {
-    /// Its id.
+    /// The user ID.
     pub id: UserId,
-    /// Its name.
+    /// The user name.
     pub name: Name,
-    /// Whether it may not sign in, and may do nothing.
+    /// Whether the user is barred from signing in and from all operations.
     pub disabled: bool,
-    /// What an administrator noted.
+    /// An administrator's comment.
     pub comment: Option<String>,
-    /// Its mail address.
+    /// The email address.
     pub mail: Option<String>,
-    /// When it ends, in milliseconds since 1970.
+    /// Expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: Option<u64>,
-    /// The hash of its password, as a PHC string; `None` where it has none. Of two that were set on
-    /// both sides of a partition neither counts: one may be a thief's.
+    /// The password hash as a PHC string, if any. If two were set concurrently, neither is valid,
+    /// because one may be an attacker's.
     pub password: Option<String>,
-    /// Whether two passwords were set so, and none since.
+    /// Whether two passwords were set concurrently and none has been set since.
     pub password_contested: bool,
-    /// The codes that it shows beside its password; `None` where the password is enough.
+    /// The TOTP second factor, or `None` if the password suffices.
     pub codes: Option<Codes>,
-    /// Which sessions hold: those that carry this text. It is drawn anew to end all, and where this was
-    /// done on both sides of a partition, the sessions of both sides end.
+    /// Only sessions that carry this string are valid. It is regenerated to revoke all sessions; if
+    /// both sides of a partition do so, the sessions of both are revoked.
     pub generation: String,
-    /// The groups that it was put into.
+    /// The direct group memberships.
     pub groups: Groups,
-    /// These groups, and those that they are in.
+    /// The direct and inherited group memberships.
     pub all_groups: Groups,
     /// Whether it was removed.
     pub removed: bool,
@@ -131,7 +131,7 @@ impl Account {
         }
     }
 
-    /// Whether it has ended by itself at this time.
+    /// Whether the account has expired at `now_ms`.
     pub fn has_expired(&self, now_ms: u64) -> bool {
         self.expires_ms.is_some_and(|expires| expires <= now_ms)
     }
@@ -140,13 +140,13 @@ impl Account {
 /// A group of users.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
-    /// Its id.
+    /// The group ID.
     pub id: GroupId,
-    /// Its name.
+    /// The group name.
     pub name: Name,
-    /// What an administrator noted.
+    /// An administrator's comment.
     pub comment: Option<String>,
-    /// The groups that it is in.
+    /// The parent groups.
     pub groups: Groups,
     /// Whether it was removed.
     pub removed: bool,
@@ -193,7 +193,7 @@ impl Named for Group {
     }
 }
 
-/// Finds the groups of each account, through the groups that they are in.
+/// Recomputes each account's inherited groups.
 pub(super) fn settle_groups(
     accounts: &mut BTreeMap<UserId, Arc<Account>>,
     groups: &BTreeMap<GroupId, Arc<Group>>,
@@ -206,15 +206,14 @@ pub(super) fn settle_groups(
     }
 }
 
-/// This group, and all that it is or may be in.
+/// Returns this group and all of its possible ancestors.
 pub(super) fn with_outer(groups: &BTreeMap<GroupId, Arc<Group>>, id: GroupId) -> BTreeSet<GroupId> {
     let alone = Groups { maybe: [id].into(), ..Groups::default() };
     alone.with_outer(groups).maybe
 }
 
-/// How many groups stand one in the other in the longest row that goes through this one; more than
-/// [`NESTING_MAX`] where they stand in a circle. The work grows with the groups, and not with the
-/// number of such rows.
+/// Returns the length of the longest nesting chain through this group. Exceeds [`NESTING_MAX`] if
+/// there is a cycle. The cost grows with the number of groups, not the number of chains.
 pub(super) fn nesting(groups: &BTreeMap<GroupId, Arc<Group>>, id: GroupId) -> usize {
     type Ids = BTreeSet<GroupId>;
     let steps = |next: &dyn Fn(&Ids) -> Ids| {
@@ -232,37 +231,36 @@ pub(super) fn nesting(groups: &BTreeMap<GroupId, Arc<Group>>, id: GroupId) -> us
     1 + steps(&outer) + steps(&inner)
 }
 
-/// What is to be changed of a user or a group. `None` leaves a field as it is; an empty text takes
-/// it away.
+/// An update to a user or group. `None` leaves a field unchanged; an empty string clears it.
 #[derive(Debug, Clone, Default)]
 pub struct Wish {
-    /// Another name.
+    /// The new name.
     pub name: Option<String>,
-    /// Another comment.
+    /// The new comment.
     pub comment: Option<String>,
-    /// Another mail address.
+    /// The new email address.
     pub mail: Option<String>,
-    /// Another end, in milliseconds since 1970; `Some(None)` for none.
+    /// The new expiry time in milliseconds since the Unix epoch, or `Some(None)` for never.
     pub expires_ms: Option<Option<u64>>,
-    /// Whether it may sign in.
+    /// Whether the user may sign in.
     pub enabled: Option<bool>,
-    /// The hash of another password; an empty text takes the password away.
+    /// The new password hash. An empty string removes the password.
     pub password: Option<String>,
-    /// Another [`Account::generation`].
+    /// The new [`Account::generation`].
     pub generation: Option<String>,
-    /// The groups that it is put into.
+    /// The groups to join.
     pub enters: Vec<GroupId>,
-    /// The groups that it is taken out of. One that it is put into as well stays.
+    /// The groups to leave. Joining takes precedence.
     pub quits: Vec<GroupId>,
 }
 
 impl Wish {
-    /// The edit of a record that adds its subject.
+    /// Returns the edit that creates the user or group.
     pub fn adding(&self, touch: &Touch) -> Edit {
         touch.adding(self.edit(&Record::default()))
     }
 
-    /// The edit of a record as it is.
+    /// Returns the edit that applies this update to `record`.
     pub(super) fn edit(&self, record: &Record) -> Edit {
         let mut edit = Edit::default();
         let mut put = |name: &str, value: Option<serde_json::Value>| match value {
@@ -294,9 +292,9 @@ impl Wish {
         edit
     }
 
-    /// The edit that removes the subject of a record. What is known of a person goes. All else stays:
-    /// the name for history, and the groups and rights for forbids, which may come from the other side
-    /// of a partition.
+    /// Returns the edit that removes a user or group. Personal data and credentials are erased. The
+    /// name stays for the history, and groups and rights stay for deny rules, which may still
+    /// arrive from the other side of a partition.
     pub(super) fn removing(record: &Record, touch: &Touch) -> Edit {
         let codes = Codes::read(record).map(|codes| codes.ending().unset).unwrap_or_default();
         let known = record.those_of(&[COMMENT, MAIL, PASSWORD, GENERATION]);

@@ -1,8 +1,8 @@
-//! Who may do what, written anew in another Data Center: what a restored backup brings along.
+//! Restores the RBAC configuration of a backup into a new cluster.
 //!
-//! Users, groups, roles and grants keep their ids. A default grant that was ended stays ended, or people
-//! would get rights back. Groups and rights on which the two sides of a partition disagree are left out,
-//! and told.
+//! Users, groups, roles and grants keep their IDs. A disabled default grant stays disabled, or
+//! users would regain rights. Group memberships and rights with unresolved conflicts are skipped
+//! and reported.
 
 use std::collections::BTreeSet;
 
@@ -18,18 +18,18 @@ use super::names::Name;
 use super::record::{Subject, Touch};
 use super::role::RoleRef;
 
-/// What is to be written in the new Data Center.
+/// The edits that restore the RBAC configuration in the new cluster.
 #[derive(Debug, Default)]
 pub struct Anew {
-    /// The edits, each for another record.
+    /// The edits, one per record.
     pub edits: Vec<(Path, Edit)>,
-    /// What is left out and why, in words.
+    /// Descriptions of what was skipped.
     pub left_out: Vec<String>,
 }
 
 impl Access {
-    /// These users, groups, roles and grants, for a new Data Center. `roster` is that of the old one,
-    /// and `takes_place` tells which node of the new one has the place of a node of the old one.
+    /// Plans the restore of these users, groups, roles and grants. `roster` is the old cluster's,
+    /// and `takes_place` maps an old node to its replacement.
     pub fn anew(
         &self,
         roster: &Roster,
@@ -37,7 +37,7 @@ impl Access {
         touch: &Touch,
     ) -> Anew {
         let mut anew = Anew::default();
-        // Of two that were given one name, the one that shows it takes it first again.
+        // In a name conflict, write the current holder first so that it keeps the name.
         let is_later = |name: &Name| name.shown != name.given;
         let mut groups: Vec<&Group> = self.groups().collect();
         groups.sort_by_key(|group| is_later(&group.name));
@@ -108,8 +108,8 @@ impl Access {
         anew
     }
 
-    /// The edit that makes a grant again; `None` of one that has ended, or that is about what is not taken
-    /// over.
+    /// Returns the edit that recreates a grant, or `None` if it was revoked or refers to something
+    /// that is not restored.
     fn grant_anew(
         &self,
         grant: &Grant,
@@ -123,13 +123,13 @@ impl Access {
             Grantee::Local(rank, None) => Grantee::Local(rank, None),
             Grantee::Local(rank, Some(node)) => Grantee::Local(rank, Some(takes_place(&node)?)),
         };
-        // While any grant on / names the users of a host, also one that has ended, their default is off.
+        // Any grant on / to a host's local users, even a revoked one, disables their default.
         let is_whole = !grant.forbid && grant.place.is_root();
         let ends_default = is_whole && matches!(to, Grantee::Local(..));
         if grant.ended && !ends_default {
             return None;
         }
-        // The role of a grant that has ended may be gone.
+        // The role of a revoked grant may have been removed.
         if let (RoleRef::Own(id), false) = (grant.role, grant.ended) {
             self.own_roles().find(|role| role.id == id)?;
         }
@@ -146,7 +146,7 @@ impl Access {
 }
 
 impl Anew {
-    /// The groups that something is put into: those that it surely is in, and that are taken over.
+    /// Returns the undisputed group memberships whose groups are restored too.
     fn enters(&mut self, groups: &Groups, there: &BTreeSet<GroupId>, what: &str) -> Vec<GroupId> {
         if groups.sure != groups.maybe {
             self.left_out.push(format!("groups of {what} that are in conflict"));

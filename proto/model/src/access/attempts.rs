@@ -1,10 +1,9 @@
-//! Bounds how often somebody may try to sign in, so that no password is found by trying.
+//! Rate limits on sign-in attempts, against password guessing.
 //!
-//! Each attempt takes from two allowances: that of its name from its network, and that of its network
-//! for all names. Whoever is signed in and shows the own password once more has an allowance, too, so
-//! that an open session does not tell it. No allowance counts a name over all networks, since a guesser
-//! could then lock its user out everywhere. What a guesser with many networks can try is bounded by the
-//! time that a password takes to check.
+//! Each attempt takes from two token buckets: one per name and network, and one per network.
+//! Re-entering the password while signed in is limited too, so that an open session cannot be used
+//! to guess it. There is no limit per name across all networks, because an attacker could use it to
+//! lock the user out. An attacker with many networks is limited by the cost of password hashing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,18 +14,17 @@ use peerage_types::id::UserId;
 
 use super::names::{ACCESS_NAME_CHARS_MAX, folded};
 
-/// How often one name may be tried from one network: five times, and then once in half a minute.
+/// Limit per name and network: a burst of five, then one every 30 seconds.
 const OF_NAME: Allowance = Allowance { per_second: 1.0 / 30.0, burst: 5.0 };
 
-/// How often one network may try names: thirty times, and then once in five seconds.
+/// Limit per network: a burst of 30, then one every five seconds.
 const OF_NETWORK: Allowance = Allowance { per_second: 1.0 / 5.0, burst: 30.0 };
 
-/// How often codes may be tried beside the right password: ten times, and then once in five minutes. Three
-/// codes of a million are right at a time, so a guesser finds one in three years on average.
+/// Limit on TOTP attempts after a correct password: a burst of ten, then one every five minutes.
+/// Three of a million codes are valid at a time, so guessing takes three years on average.
 const OF_CODE: Allowance = Allowance { per_second: 1.0 / 300.0, burst: 10.0 };
 
-/// How many allowances are remembered. Beyond that the fullest is forgotten, which had the fewest
-/// attempts.
+/// Maximum number of token buckets. The fullest, which had the fewest attempts, are evicted first.
 const REMEMBERED_MAX: usize = 8192;
 
 /// There were too many attempts.
@@ -37,16 +35,16 @@ pub struct TooMany {
     pub wait: Duration,
 }
 
-/// What is tried.
+/// The key of a token bucket.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Tried {
     /// A name, from a network.
     Name(Source, String),
     /// Any name, from a network.
     Any(Source),
-    /// The own password, by a user who is signed in.
+    /// A signed-in user's own password.
     Own(UserId),
-    /// The codes of a user, by whoever knows its password.
+    /// A user's TOTP code, after the correct password.
     Code(UserId),
 }
 
@@ -60,12 +58,12 @@ impl Tried {
     }
 }
 
-/// An attempt that has begun. It counts as a failed one until it is given back.
+/// An attempt in progress. It counts as failed unless refunded.
 #[derive(Debug)]
 #[must_use]
 pub struct Attempt(Vec<Tried>);
 
-/// The attempts to sign in on one node.
+/// The sign-in rate limiter of one node.
 #[derive(Debug, Default)]
 pub struct Attempts {
     left: BTreeMap<Tried, Bucket>,
@@ -77,12 +75,12 @@ impl Attempts {
     /// # Errors
     /// [`TooMany`], and the attempt does not count.
     pub fn begin(&mut self, name: &str, source: Source, now: Duration) -> Result<Attempt, TooMany> {
-        // One name is one, however it is written. Nobody has a longer one than is kept.
+        // Normalize the name. Truncation is safe because no valid name is this long.
         let name = folded(name).chars().take(2 * ACCESS_NAME_CHARS_MAX).collect();
         self.take(vec![Tried::Name(source, name), Tried::Any(source)], now)
     }
 
-    /// Begins an attempt of a user who is signed in to show the own password.
+    /// Begins a signed-in user's attempt to re-enter the password.
     ///
     /// # Errors
     /// [`TooMany`], and the attempt does not count.
@@ -90,8 +88,8 @@ impl Attempts {
         self.take(vec![Tried::Own(user)], now)
     }
 
-    /// Begins an attempt to show a code beside the right password. It counts from all networks together: who
-    /// guesses so has the password already.
+    /// Begins a TOTP attempt after a correct password. It is counted across all networks, because
+    /// the guesser already has the password.
     ///
     /// # Errors
     /// [`TooMany`], and the attempt does not count.
@@ -116,7 +114,7 @@ impl Attempts {
         Ok(Attempt(all))
     }
 
-    /// Gives an attempt back that was a good one, or that nobody has judged.
+    /// Refunds an attempt that succeeded or was never evaluated.
     pub fn give_back(&mut self, attempt: Attempt) {
         for tried in attempt.0 {
             if let Some(bucket) = self.left.get_mut(&tried) {
@@ -125,7 +123,7 @@ impl Attempts {
         }
     }
 
-    /// Forgets allowances that are full again, and the fullest others where there are too many.
+    /// Evicts the fullest buckets if there are too many.
     fn forget(&mut self, now: Duration) {
         if self.left.len() <= REMEMBERED_MAX {
             return;
@@ -138,7 +136,7 @@ impl Attempts {
         };
         let mut shares: Vec<f64> = self.left.iter().map(|(key, b)| share(key, b)).collect();
         shares.sort_by(|a, b| b.total_cmp(a));
-        // A quarter goes at once, so that this is done rarely.
+        // Evict a quarter at once, so that this runs rarely.
         let bound = shares[REMEMBERED_MAX / 4];
         self.left.retain(|key, bucket| share(key, bucket) < bound);
     }

@@ -1,4 +1,4 @@
-//! The caller: the process, user or member that asks an agent for something.
+//! The caller of an API request: a local process, a cluster user or a forwarding member.
 
 use std::fmt;
 
@@ -7,51 +7,51 @@ use peerage_types::codec::{self, DecodeError};
 use peerage_types::id::{NodeId, SessionId, TokenId, UserId};
 use serde::{Deserialize, Serialize};
 
-/// A process, a user or a member that asks an agent for something, as the agent knows it.
+/// The authenticated identity behind an API request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Caller {
-    /// A process of this host, as its kernel told it.
+    /// A local process, identified by the kernel.
     Process(Process),
-    /// A user of the Data Center, who has proven it to this agent.
+    /// A cluster user who has authenticated to this agent.
     User(User),
     /// A member that forwards the call of a process or of a user. No call is forwarded twice, so
     /// [`Asker`] has no variant for a forwarded call.
     Forwarded(Forwarded),
 }
 
-/// A process of this host, as its kernel told it: at the other end of the socket, or in the session
-/// of a sign-in link that it asked for.
+/// A local process, identified by the kernel: either the peer of the socket, or the requester of
+/// the login link that opened the session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     /// The effective user id of the process that connected.
     pub uid: u32,
     /// Its effective group id.
     pub gid: u32,
-    /// The name of that user, where the host knows one.
+    /// The user name, if the host can resolve it.
     pub user: Option<String>,
-    /// Its further groups, as far as they could be found out.
+    /// The supplementary groups, as far as they could be determined.
     pub groups: Vec<u32>,
-    /// The session through which it asks; `None` on the socket.
+    /// The login-link session, or `None` for a call on the socket.
     pub session: Option<SessionId>,
 }
 
-/// A user of the Data Center.
+/// A cluster user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     /// The user's id, which never changes.
     pub id: UserId,
     /// The user's name.
     pub name: String,
-    /// How the user proved who it is.
+    /// How the user authenticated.
     pub by: Proof,
 }
 
-/// How a user proves to an agent who it is.
+/// The credential with which a user authenticated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Proof {
-    /// The ticket of a session.
+    /// A session ticket.
     Session {
         /// The session.
         id: SessionId,
@@ -65,60 +65,60 @@ pub enum Proof {
 /// A call that a member vouches for and forwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forwarded {
-    /// The member.
+    /// The forwarding member.
     pub by: NodeId,
-    /// Who asked that member.
+    /// The original caller.
     pub asker: Asker,
 }
 
-/// Who asked a member that forwards the call.
+/// The original caller of a forwarded call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Asker {
-    /// A user of the member's host.
+    /// A local user of the forwarding member's host.
     Local(Local),
-    /// A user of the Data Center.
+    /// A cluster user.
     User(User),
 }
 
-/// A user of another member's host, as that member tells it.
+/// A local user of another member's host, as reported by that member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Local {
-    /// The user's name there.
+    /// The user name on that host.
     pub name: String,
-    /// Its rank there.
+    /// The user's rank on that host.
     pub rank: Rank,
 }
 
-/// What a member says first on a stream on which it forwards a call
-/// ([`StreamKind::Call`](peerage_cluster::wire::StreamKind::Call)). The connection tells which member it is, so
-/// this needs no signature of its own.
+/// The first frame of a forwarded call
+/// ([`StreamKind::Call`](peerage_cluster::wire::StreamKind::Call)). It needs no signature, because
+/// the connection authenticates the member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallHead {
-    /// Who asks.
+    /// The original caller.
     #[serde(rename = "a")]
     pub asker: Asker,
 }
 
 impl CallHead {
-    /// How long the binary form may be, in bytes.
+    /// Maximum encoded size, in bytes.
     pub const BYTES_MAX: usize = 4 * 1024;
 
-    /// The binary form.
+    /// Encodes the frame.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads the binary form.
+    /// Decodes a frame.
     ///
     /// # Errors
-    /// [`DecodeError`], for bytes of any content.
+    /// [`DecodeError`] if the input is malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, Self::BYTES_MAX)
     }
 }
 
-/// What a user is on a host.
+/// The privilege class of a host's local user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Rank {
@@ -134,7 +134,7 @@ impl Rank {
     /// All ranks.
     pub const ALL: [Self; 3] = [Self::Root, Self::Group, Self::Others];
 
-    /// The word for it, as in `local:group`.
+    /// Returns the name used in grants, as in `local:group`.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Root => "root",
@@ -145,7 +145,7 @@ impl Rank {
 }
 
 impl Caller {
-    /// The user of the Data Center that asks, here or through another member.
+    /// Returns the cluster user behind a direct or forwarded call.
     pub fn user(&self) -> Option<&User> {
         match self {
             Self::User(user) | Self::Forwarded(Forwarded { asker: Asker::User(user), .. }) => {
@@ -155,7 +155,7 @@ impl Caller {
         }
     }
 
-    /// The session in which the caller asks, if it asks in one.
+    /// Returns the caller's session, if any.
     pub fn session(&self) -> Option<SessionId> {
         match (self, self.user()) {
             (_, Some(User { by: Proof::Session { id, .. }, .. })) => Some(*id),
@@ -164,8 +164,8 @@ impl Caller {
         }
     }
 
-    /// The caller, and the way it came in, as a change records them: `socket`, `session` of a sign-in
-    /// link, `session NODE`, `token ID`, or `node ID` where a member forwarded the call.
+    /// Returns the actor to record in a change. Its `via` is `socket`, `session` (login link),
+    /// `session NODE`, `token ID`, or `node ID` for a forwarded call.
     pub fn actor(&self) -> Actor {
         let via = match self {
             Self::Process(process) if process.session.is_some() => "session".to_owned(),
@@ -198,7 +198,7 @@ impl fmt::Display for Asker {
     }
 }
 
-/// The user's name; where the host knows none, `root` or `uid 1000`.
+/// The user name, or `root` or `uid 1000` if the host cannot resolve it.
 impl fmt::Display for Process {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.user {

@@ -1,10 +1,10 @@
-//! One-time codes (RFC 6238), which a user's app shows, and recovery codes for when the app is gone.
+//! TOTP second factor (RFC 6238), with recovery codes in case the authenticator app is lost.
 //!
-//! The key that the app has is kept sealed in the record of the user. Of recovery codes only hashes are
-//! kept. Each code counts once. The node that takes one claims it in the record, with a text that no other
-//! claim has. It lets the user in only after the members that are alive hold this claim, and only where
-//! nobody else has claimed the same code. Of two nodes that reach each other and take one code at the
-//! same moment, at least one then sees the claim of the other.
+//! The TOTP key is stored sealed in the user's record; recovery codes are stored only as hashes.
+//! Each code is single-use. A node that receives one writes a claim with a unique string to the
+//! record. It signs the user in only after the online members have stored the claim, and only if
+//! there is no other claim to that code. If two connected nodes receive the same code at once, at
+//! least one therefore sees the other's claim.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,64 +17,65 @@ use totp_rs::{Builder, Totp};
 
 use super::record::{Record, field};
 
-/// How many bytes a key has: RFC 4226, section 4, recommends 160 bits.
+/// Key length in bytes. RFC 4226, section 4, recommends 160 bits.
 pub const CODE_KEY_BYTES: usize = 20;
 
-/// How many recovery codes a user gets.
+/// Number of recovery codes per user.
 pub const RECOVERY_CODES: usize = 10;
 
-/// How many random bytes a recovery code has. Its hash does not tell it: to try all takes 2^80 attempts.
+/// Random bytes per recovery code. Brute-forcing its hash takes 2^80 attempts.
 pub const RECOVERY_BYTES: usize = 10;
 
-/// For how long one code is shown, in milliseconds. The code before and the one after it are taken, too.
+/// The TOTP time step, in milliseconds. The previous and next codes are accepted too.
 const STEP_MS: u64 = 30_000;
 
-/// After how many steps it is forgotten which codes were taken. No clock with which a node still writes is
-/// so wrong that it would take them again.
+/// Number of steps for which used codes are remembered. A node whose clock is wrong enough to
+/// accept an older one no longer accepts writes.
 const REMEMBERED_STEPS: u64 = 60;
 
 /// The field with the sealed key.
 const KEY: &str = "totp";
 
-/// What the fields begin with that tell of codes: of recovery codes by their hash, of others by their step.
+/// Prefixes of the fields that track code use: by hash for recovery codes, by time step for TOTP
+/// codes.
 const RECOVERY: &str = "recovery:";
 const STEP: &str = "step:";
 
-/// The key that a user's app has, too.
+/// The TOTP secret shared with the user's authenticator app.
 #[derive(Clone)]
 pub struct CodeKey([u8; CODE_KEY_BYTES]);
 
 impl CodeKey {
-    /// The key of these random bytes.
+    /// Creates a key from random bytes.
     pub fn new(bytes: [u8; CODE_KEY_BYTES]) -> Self {
         Self(bytes)
     }
 
-    /// Reads what [`text`](Self::text) gives. People may type it in lower case, and with spaces.
+    /// Parses the output of [`text`](Self::text), ignoring case and spaces.
     pub fn read(text: &str) -> Option<Self> {
         let text = text.replace(' ', "").to_ascii_uppercase();
         BASE32_NOPAD.decode(text.as_bytes()).ok()?.try_into().ok().map(Self)
     }
 
-    /// The key in Base32, as apps take it.
+    /// Returns the key in Base32, as authenticator apps expect it.
     pub fn text(&self) -> String {
         BASE32_NOPAD.encode(&self.0)
     }
 
-    /// What an app reads as a QR code: the key, with the names under which it shows the codes.
+    /// Returns the `otpauth://` URL for the QR code, with the user and cluster names as labels.
     pub fn url(&self, user: &str, datacenter: &str) -> String {
-        // The format parts names by colons.
+        // The URL format separates the names with a colon.
         let [user, issuer] = [user, datacenter].map(|name| name.replace(':', " "));
         let builder = self.builder().with_account_name(user).with_issuer(Some(issuer));
         builder.build().and_then(|totp| totp.to_url()).expect("a user has a name")
     }
 
-    /// The code that the app shows at a time, in milliseconds since 1970.
+    /// Returns the code for a time in milliseconds since the Unix epoch.
     pub fn code_at(&self, now_ms: u64) -> String {
         self.totp().generate(now_ms / 1000).to_string()
     }
 
-    /// The code, if the app shows it about now.
+    /// Verifies a code against the current time, allowing one step of drift.
     pub fn shown(&self, code: &str, now_ms: u64) -> Option<ShownCode> {
         let step = self.totp().check(&tidied(code), now_ms / 1000)?;
         Some(ShownCode { field: format!("{STEP}{step}"), step: Some(step) })
@@ -89,19 +90,19 @@ impl CodeKey {
     }
 }
 
-/// The recovery code of these random bytes.
+/// Formats random bytes as a recovery code.
 pub fn recovery_code(bytes: [u8; RECOVERY_BYTES]) -> String {
     let text = BASE32_NOPAD.encode(&bytes).to_ascii_lowercase();
     let parts: Vec<&str> = (0..text.len()).step_by(4).map(|at| &text[at..at + 4]).collect();
     parts.join("-")
 }
 
-/// Whether this can only be a recovery code. Nobody finds one by trying.
+/// Whether `code` is too long to be anything but a recovery code. Those cannot be guessed.
 pub fn is_recovery_code(code: &str) -> bool {
     tidied(code).len() > 8
 }
 
-/// A code without what people put between its parts.
+/// Strips whitespace and hyphens from a code.
 fn tidied(code: &str) -> String {
     code.chars().filter(|c| !c.is_whitespace() && *c != '-').collect()
 }
@@ -112,10 +113,10 @@ fn recovery_field(user: &UserId, code: &str) -> String {
     format!("{RECOVERY}{}", HEXLOWER.encode(&hash[..16]))
 }
 
-/// A code that a user has shown, and that is right.
+/// A correct code presented by a user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShownCode {
-    /// The field that tells whether it was taken.
+    /// The record field that tracks whether it has been used.
     field: String,
     step: Option<u64>,
 }
@@ -127,13 +128,12 @@ impl ShownCode {
     }
 }
 
-/// The codes that a user shows beside its password.
+/// A user's TOTP key and the state of their codes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Codes {
-    /// The sealed key. There is none where two were set on both sides of a partition: one of them may be a
-    /// thief's.
+    /// The sealed key, or `None` if two were set concurrently, because one may be an attacker's.
     pub key: Option<Value>,
-    /// What the record says of each code: the texts of those that claimed it.
+    /// The claim strings for each code, by field name.
     told: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -144,18 +144,18 @@ impl Codes {
         record.maybe(KEY).then(|| Self { key: record.agreed_value(KEY).cloned(), told })
     }
 
-    /// The field with the sealed key.
+    /// Returns the field that holds the sealed key.
     pub fn key_field() -> Field {
         field(KEY)
     }
 
-    /// How many recovery codes are left.
+    /// Returns the number of unused recovery codes.
     pub fn recovery_left(&self) -> usize {
         let recovery = self.told.iter().filter(|(field, _)| field.starts_with(RECOVERY));
         recovery.filter(|(_, by)| by.is_empty()).count()
     }
 
-    /// The code that a user has shown, if it is right and was not taken yet. `key` is the opened key.
+    /// Verifies that `code` is correct and unused. `key` is the decrypted key.
     pub fn find(
         &self,
         user: &UserId,
@@ -163,14 +163,14 @@ impl Codes {
         code: &str,
         now_ms: u64,
     ) -> Option<ShownCode> {
-        // Where it is not known whose key counts, the recovery codes may be a thief's as well.
+        // If the key is in conflict, the recovery codes may be an attacker's too.
         self.key.as_ref()?;
         let recovery = || ShownCode { field: recovery_field(user, code), step: None };
         let shown = key.and_then(|key| key.shown(code, now_ms)).unwrap_or_else(recovery);
         Some(shown).filter(|shown| self.has(shown))
     }
 
-    /// Whether a code can still be taken.
+    /// Whether a code is still unused.
     pub fn has(&self, shown: &ShownCode) -> bool {
         match self.told.get(&shown.field) {
             Some(by) => by.is_empty(),
@@ -178,7 +178,7 @@ impl Codes {
         }
     }
 
-    /// The edit that claims a code with a text that no other claim has. It forgets the codes of long ago.
+    /// Returns the edit that claims a code with the unique string `by`, and prunes old claims.
     pub fn claiming(&self, shown: &ShownCode, by: &str) -> Edit {
         let is_old = |field: &&String| {
             let step = field.strip_prefix(STEP).and_then(|step| step.parse::<u64>().ok());
@@ -191,13 +191,13 @@ impl Codes {
         }
     }
 
-    /// Whether a code was claimed with this text, and with no other.
+    /// Whether `by` is the only claim to a code.
     pub fn is_only_by(&self, shown: &ShownCode, by: &str) -> bool {
         self.told.get(&shown.field).is_some_and(|all| all.iter().eq([by]))
     }
 
-    /// The edit that gives a user a key, which is sealed, and these recovery codes, in the place of all that
-    /// it had. The code by which it showed that its app has the key is used then.
+    /// Returns the edit that enrols a user with a sealed key and recovery codes, replacing any
+    /// previous ones. The code that confirmed the enrolment is marked as used.
     pub fn anew(
         before: Option<&Self>,
         user: &UserId,
@@ -215,10 +215,10 @@ impl Codes {
         edit
     }
 
-    /// The same codes in the record of a new Data Center. It cannot open the key, so there only the recovery
-    /// codes count until the user gets a new key.
+    /// Returns the edit that restores this state in a new cluster. That cluster cannot decrypt the
+    /// key, so only the recovery codes work until the user enrols again.
     pub(super) fn taken_over(&self) -> Edit {
-        // Where it was not known whose key counts, the recovery codes may be a thief's as well.
+        // If the key was in conflict, the recovery codes may be an attacker's too.
         let told = self.told.iter().filter(|_| self.key.is_some()).map(|(name, by)| {
             let by = by.iter().next().map_or(json!(true), |by| json!(by));
             (field(name), by)
@@ -227,7 +227,7 @@ impl Codes {
         Edit { set: told.chain([(Self::key_field(), key)]).collect(), ..Edit::default() }
     }
 
-    /// The edit after which the password is enough.
+    /// Returns the edit that disables TOTP.
     pub fn ending(&self) -> Edit {
         let told = self.told.keys().map(|told| field(told));
         Edit { unset: told.chain([Self::key_field()]).collect(), ..Edit::default() }
@@ -238,7 +238,7 @@ impl Codes {
 mod tests {
     use super::*;
 
-    /// RFC 6238, appendix B: its key, and the last six of its eight digits.
+    /// Test vectors of RFC 6238, appendix B, truncated from eight digits to the last six.
     #[test]
     fn the_codes_are_those_of_the_standard_and_count_for_a_minute_and_a_half() {
         let key = CodeKey::new(*b"12345678901234567890");

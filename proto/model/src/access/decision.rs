@@ -1,4 +1,4 @@
-//! The one place where it is decided who may do what.
+//! The single point at which authorization decisions are made.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,14 +16,14 @@ use super::right::{Area, Deed, Resource, Right, Verb};
 use super::role::{BuiltIn, RoleRef};
 use super::token::{Scope, Token};
 
-/// How many of those who could grant a right a refusal names.
+/// Maximum number of users named in a denial as able to grant the missing right.
 const GRANTORS_TOLD: usize = 3;
 
-/// The right to decide who may do what.
+/// The right to manage permissions.
 const DECIDES: Verb = Verb::modify(Area::Access);
 
-/// The rights on `/` that lead to all others: who decides grants them to himself, and who invites a
-/// host of his own is root of a member.
+/// The rights on `/` that escalate to all others: managing permissions allows granting them to
+/// oneself, and inviting one's own host yields root on a member.
 const RULES: [Verb; 2] = [DECIDES, Verb::INVITE];
 
 /// Decides whether the caller has this right.
@@ -48,11 +48,11 @@ pub fn decide<'a>(policy: &'a Policy, caller: &'a Caller, right: Right<'a>) -> D
             None => return refused(Cause::Missing),
         },
         Resource::Path(text) => {
-            // What is no place is refused as such later, by the operation.
+            // The operation itself rejects an invalid path later.
             meant = policy.access.place(text, &policy.roster);
             On::At(meant.as_ref().map_or(Spot::Root, Place::spot))
         }
-        // A setting is found by the composed form of its path (NFC), however the request writes it.
+        // Settings are looked up by their NFC-normalized path, however the request spells it.
         Resource::Setting(path) => {
             text = composed(path);
             On::At(Spot::Setting(&text))
@@ -66,7 +66,7 @@ pub fn decide<'a>(policy: &'a Policy, caller: &'a Caller, right: Right<'a>) -> D
     }
 }
 
-/// Whether the caller has this verb on every place.
+/// Whether the caller has this verb on every resource.
 pub fn holds_everywhere(policy: &Policy, caller: &Caller, verb: Verb) -> bool {
     let who = match Who::of(policy, caller) {
         Ok(Who::Ruler(_)) => return true,
@@ -80,25 +80,25 @@ pub fn holds_everywhere(policy: &Policy, caller: &Caller, verb: Verb) -> bool {
         && judge.ground(On::At(Spot::Root)).is_ok()
 }
 
-/// Where a right is asked for.
+/// The resource on which a right is checked.
 #[derive(Clone, Copy)]
 enum On<'p> {
     At(Spot<'p>),
     Anywhere,
 }
 
-/// The caller, as grants speak of it.
+/// The caller, in the terms that grants use.
 #[derive(Clone, Copy)]
 enum Who<'a> {
-    /// One that may do everything on this host.
+    /// A caller that may do everything on this host.
     Ruler(Ground<'a>),
-    /// A user of a host.
+    /// A local user of a host.
     Local(Rank, NodeId),
-    /// A user of the Data Center, and the token by which it asks.
+    /// A cluster user, with the API token used, if any.
     User(&'a Account, Option<&'a Token>),
 }
 
-/// How surely a grant is for somebody.
+/// Whether a grant applies to a caller. `Maybe` results from conflicting group memberships.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Meant {
     No,
@@ -151,12 +151,12 @@ impl<'a> Who<'a> {
         }
     }
 
-    /// Whether a grant, or with `forbid` a forbid, is for this caller.
+    /// Returns whether a grant, or a deny rule if `forbid` is set, applies to this caller.
     fn is_meant(&self, to: Grantee, forbid: bool) -> Meant {
         let sure = |is| if is { Meant::Surely } else { Meant::No };
         match (self, to) {
-            // What everyone else may, the group and root may, too; but what everyone else may not is
-            // said of everyone else.
+            // Grants to a lower rank also apply to higher ranks, but deny rules apply only to the
+            // named rank.
             (Self::Local(rank, node), Grantee::Local(of, on)) => {
                 let is_of = if forbid { *rank == of } else { *rank <= of };
                 sure(is_of && on.is_none_or(|on| on == *node))
@@ -175,7 +175,7 @@ impl<'a> Who<'a> {
     }
 }
 
-/// One question: whether this caller has this verb somewhere.
+/// Evaluates whether one caller has one verb.
 struct Judge<'a> {
     policy: &'a Policy,
     who: Who<'a>,
@@ -193,12 +193,12 @@ impl<'a> Judge<'a> {
                 let own = || self.is_own(spot).then_some(Ground::Own);
                 grant.map(Ground::Granted).or_else(own)
             }
-            // A right that is forbidden wherever it is granted is one that the caller has nowhere.
+            // A right that is denied everywhere it is granted counts as missing.
             On::Anywhere => {
                 let leaves = |grant: &&'a Grant| !self.forbids().any(|forbid| hides(forbid, grant));
                 let own = || match self.own_place() {
                     Some(spot) => !self.forbids().any(|forbid| lies(forbid, spot)),
-                    // A user of a host has sessions, and no account that a forbid could name.
+                    // A local user has sessions, but no account that a deny rule could name.
                     None => true,
                 };
                 let grant = self.grants().find(leaves).map(Ground::Granted);
@@ -217,8 +217,9 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Whoever handles an account can act as its user: sets its password, makes tokens of it. So an
-    /// account whose user has a right that leads to all others is handled only by users who have it, too.
+    /// Prevents privilege escalation through accounts. Managing an account allows impersonating it
+    /// (setting its password, creating tokens), so the caller must have every escalating right that
+    /// its user has.
     fn spares_administrators(
         &self,
         on: On<'_>,
@@ -239,7 +240,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// The forbids that may be for this caller and take the verb away.
+    /// Returns the deny rules for this verb that may apply to this caller.
     fn forbids(&self) -> impl Iterator<Item = &'a Grant> {
         let access = &self.policy.access;
         let token = match self.who {
@@ -252,7 +253,7 @@ impl<'a> Judge<'a> {
         })
     }
 
-    /// The grants that are for this caller and give the verb.
+    /// Returns the grants of this verb that apply to this caller.
     fn grants(&self) -> impl Iterator<Item = &'a Grant> {
         let access = &self.policy.access;
         let defaults = match self.who {
@@ -272,7 +273,7 @@ impl<'a> Judge<'a> {
         grants.filter(move |grant| grant.forbid == forbid && grant.holds_at(now_ms))
     }
 
-    /// Everyone may look at the own account and handle its keys.
+    /// Every user may view their own account and manage its credentials.
     fn is_own(&self, spot: Spot<'_>) -> bool {
         is_for_own(self.verb) && self.own_place() == Some(spot)
     }
@@ -281,7 +282,7 @@ impl<'a> Judge<'a> {
         self.who.account().map(|account| Spot::Account(Some(account.id)))
     }
 
-    /// Whether a token may be used for this. What its user may do was judged before.
+    /// Whether the token's scopes cover this request. Its user's rights have already been checked.
     fn is_in_scope(&self, token: &Token, on: On<'_>) -> bool {
         let access = &self.policy.access;
         let covers = |place: &Place, below| match on {
@@ -289,8 +290,7 @@ impl<'a> Judge<'a> {
             On::Anywhere => true,
         };
         let scoped = token.scopes.iter().any(|scope| match scope {
-            // Who steals a token can make neither others of it nor users, and makes no host of his own a
-            // member.
+            // A stolen token must not be able to create tokens or users, or to invite a host.
             Scope::All => {
                 let decides = self.verb.area == Area::Access && self.verb.deed != Deed::Audit;
                 !decides && self.verb != Verb::INVITE
@@ -318,7 +318,7 @@ fn lies(grant: &Grant, spot: Spot<'_>) -> bool {
     grant.place.covers(spot, grant.propagate)
 }
 
-/// Whether a forbid holds everywhere where a grant does.
+/// Whether a deny rule covers every resource that a grant does.
 fn hides(forbid: &Grant, grant: &Grant) -> bool {
     lies(forbid, Spot::Place(&grant.place)) && (forbid.propagate || !grant.propagate)
 }
@@ -338,7 +338,7 @@ impl Decision<'_> {
         matches!(self, Self::Allowed(_))
     }
 
-    /// The reason in words, with the names that the policy knows.
+    /// Formats the reason, with names in place of IDs.
     pub fn reason(&self, policy: &Policy) -> String {
         match self {
             Self::Allowed(Ground::Granted(grant)) => grant.told(&policy.access, &policy.roster),
@@ -359,11 +359,11 @@ impl fmt::Display for Decision<'_> {
 /// Why a caller has a right.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Ground<'a> {
-    /// Root of the host may do all.
+    /// Root may do everything on its host.
     Root,
-    /// The agent's own user may do all.
+    /// The agent's own user may do everything.
     AgentsUser,
-    /// It is about the caller's own account.
+    /// The request concerns the caller's own account.
     Own,
     /// This grant gives the right.
     Granted(&'a Grant),
@@ -387,12 +387,11 @@ impl fmt::Display for Ground<'_> {
 pub enum Cause<'a> {
     /// No grant gives it.
     Missing,
-    /// This forbid takes it away.
+    /// This deny rule applies.
     Forbidden(&'a Grant),
-    /// The token may not be used for it.
+    /// The token's scopes do not cover it.
     Scope(&'a Token),
-    /// It is about the account of this user, who has a right on `/` that leads to all others, and the
-    /// caller does not have it.
+    /// The target account has a right on `/` that escalates to all others, and the caller does not.
     Above(&'a Account, Verb),
     /// The token was revoked, or has expired.
     TokenGone,
@@ -400,11 +399,11 @@ pub enum Cause<'a> {
     Gone,
     /// The user is disabled.
     Disabled,
-    /// The user's time is over.
+    /// The user's account has expired.
     Expired,
 }
 
-/// A refusal. Its `Display` text tells the caller which right is missing.
+/// A denied request. Its `Display` text names the missing right.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Refusal<'a> {
     policy: &'a Policy,
@@ -414,7 +413,7 @@ pub struct Refusal<'a> {
 }
 
 impl Refusal<'_> {
-    /// The caller, with the name of the member through which it asks.
+    /// Formats the caller, with the name of the forwarding member if there is one.
     fn name_of_caller(&self) -> String {
         match self.caller {
             Caller::Forwarded(Forwarded { asker, by }) => {
@@ -424,7 +423,7 @@ impl Refusal<'_> {
         }
     }
 
-    /// What the caller can do to get the right.
+    /// Returns a hint on how the caller can get the right.
     pub fn hint(&self) -> String {
         let access = &self.policy.access;
         match (self.cause, self.caller) {
@@ -505,7 +504,7 @@ impl Refusal<'_> {
         }
     }
 
-    /// The place to grant on, so that the caller has what is missing.
+    /// Returns the path on which the missing right would have to be granted.
     fn place(&self) -> Place {
         let Policy { me, access, roster, .. } = self.policy;
         let node = |id: NodeId| Place::read(&format!("/nodes/{id}"));
@@ -529,8 +528,8 @@ impl Refusal<'_> {
         place.or(on_own).unwrap_or_else(Place::root)
     }
 
-    /// The role with the fewest verbs that has the one that is missing. For one that only looks, it is
-    /// one that changes nothing, where there is one.
+    /// Returns the smallest role that has the missing verb. For a read verb, read-only roles are
+    /// preferred.
     fn smallest_role(&self) -> Option<String> {
         let (access, verb) = (&self.policy.access, self.right.verb);
         let built_in = BuiltIn::ALL.map(RoleRef::BuiltIn);
@@ -545,8 +544,8 @@ impl Refusal<'_> {
         roles.min_by_key(size).map(|role| access.name_of_role(&role))
     }
 
-    /// Who could grant on this place, in words. It looks only at users who have a grant there that lets
-    /// them decide who may do what, or who are in a group that has one.
+    /// Formats the users who could grant on this path. Only considers users who have a grant to
+    /// manage permissions there, directly or through a group.
     fn grantors(&self, on: &Place) -> String {
         let (access, now_ms) = (&self.policy.access, self.policy.now_ms);
         let gives = |grant: &&Grant| {
@@ -615,7 +614,7 @@ impl fmt::Display for Refusal<'_> {
 }
 
 impl Policy {
-    /// Where a resource lies; `None` where it lies at no single place.
+    /// Resolves names in a resource to IDs. Returns `None` if it is not a single path.
     fn spot<'a>(&'a self, resource: Resource<'a>) -> Option<Spot<'a>> {
         let Self { me, roster, access, .. } = self;
         let node = |text: &str| {
@@ -631,7 +630,8 @@ impl Policy {
             Resource::Cert(name) => Spot::Cert(name),
             Resource::Access => Spot::Access,
             Resource::Account(text) => Spot::Account(access.account_named(text).map(|a| a.id)),
-            // What nobody has made is as far up as can be: its absence is told to administrators.
+            // An unknown grant resolves to `/`, so that only administrators learn that it does not
+            // exist.
             Resource::Grant(id) => {
                 access.grant_named(id).map_or(Spot::Root, |grant| grant.place.spot())
             }
@@ -643,23 +643,23 @@ impl Policy {
         })
     }
 
-    /// Whether a user may decide who may do what, everywhere, now and for good, and can sign in.
+    /// Whether a user can sign in and manage permissions everywhere, now and without expiry.
     fn is_lasting_administrator(&self, account: &Account) -> bool {
-        // At the end of time only what has no end of its own is left.
+        // At the maximum time, only what never expires is still in effect.
         let for_good = Self { now_ms: u64::MAX, ..self.clone() };
         let decides = |policy: &Self| {
             let Ok(who) = Who::user(policy, account.id, None) else { return false };
             let judge = Judge { policy, who, verb: DECIDES };
-            // Who may not change users could not end that either.
+            // A user who is denied on `/access` could not lift that rule either.
             [Spot::Root, Spot::Access].into_iter().all(|spot| judge.ground(On::At(spot)).is_ok())
         };
         account.password.is_some() && decides(self) && decides(&for_good)
     }
 
-    /// Whether `after` leaves no administrator who can sign in, where there is one now.
+    /// Whether changing to `after` would lock out the last administrator who can sign in.
     pub fn is_locked_out_by(&self, after: &Self) -> bool {
         let has_one = |policy: &Self| {
-            // A rest ends by itself.
+            // A suspension ends by itself.
             let policy = Self { access: Arc::new(policy.access.without_rests()), ..policy.clone() };
             policy.access.accounts().any(|account| policy.is_lasting_administrator(account))
         };

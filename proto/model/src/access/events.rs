@@ -1,4 +1,4 @@
-//! Changes of who may do what, in words.
+//! Human-readable descriptions of RBAC changes.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::grant::{Grant, RESTS};
 use super::record::Subject;
 
 impl Grant {
-    /// The grant in words, with names in place of ids.
+    /// Describes the grant, with names in place of IDs.
     pub fn told(&self, access: &Access, roster: &Roster) -> String {
         let to = access.name_of_grantee(&self.to, |node| roster.name_of(node));
         let (role, place) =
@@ -26,8 +26,8 @@ impl Grant {
 }
 
 impl Access {
-    /// What a change says about who may do what, in words; `None` where people need not hear of it.
-    /// This is the access after the change.
+    /// Describes an RBAC change for the event feed, or returns `None` if it is not worth reporting.
+    /// `self` must already include the change.
     pub fn told(&self, change: &SignedChange, roster: &Roster) -> Option<String> {
         let fields = || change.set.keys().chain(&change.unset).map(|field| field.as_str());
         let sets = |name: &str| change.set.contains_key(name);
@@ -66,12 +66,12 @@ impl Access {
     }
 }
 
-/// What a field of a record is called in an event; `None` of one that tells people nothing.
+/// Returns a field's label in events, or `None` if changes to it are not reported.
 fn word(field: &str) -> Option<&str> {
     match field {
         "used_ms" => None,
         "totp" => Some("codes"),
-        // Whoever signs in with a code writes these.
+        // Every TOTP sign-in writes these.
         _ if field.starts_with("step:") || field.starts_with("recovery:") => None,
         "token" => Some("nodes in its scopes"),
         "expires_ms" => Some("expiry"),

@@ -1,4 +1,5 @@
-//! Grants: a role for somebody on a place, and forbids, which have the same shape and win.
+//! Grants, which assign a role to a principal on a path. Deny rules (`forbid`) have the same shape
+//! and take precedence.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,13 +15,13 @@ use super::place::Place;
 use super::record::{Record, Touch, field};
 use super::role::{BuiltIn, RoleRef};
 
-/// The fields of the record. What a grant gives is never altered: it is made, it may rest for a while, and it
-/// ends.
+/// The fields of the record. A grant's content is immutable: it can only be created, suspended and
+/// revoked.
 pub(super) const GRANT: &str = "grant";
 pub(super) const RESTS: &str = "rests";
 const REMOVED: &str = "removed";
 
-/// How long a reason may be, in characters.
+/// Maximum length of a grant's comment, in characters.
 pub const REASON_CHARS_MAX: usize = 500;
 
 /// Who a role is granted to.
@@ -33,11 +34,11 @@ pub enum Grantee {
     Group(GroupId),
     /// An API token: the grant adds to the token's scope.
     Token(TokenId),
-    /// The users of one host that have this rank there, or of all hosts.
+    /// The local users with this rank, on one host or on all hosts.
     Local(Rank, Option<NodeId>),
 }
 
-/// A text that names nobody to grant to.
+/// A string that is not a valid grantee.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} names nobody")]
 pub struct NoGrantee(String);
@@ -79,7 +80,7 @@ impl From<Grantee> for String {
     }
 }
 
-/// As it is kept, with ids.
+/// The stored form, with IDs.
 impl fmt::Display for Grantee {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -92,34 +93,35 @@ impl fmt::Display for Grantee {
     }
 }
 
-/// A role, granted to somebody on a place; or forbidden.
+/// A role granted or denied to a principal on a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
-    /// Its id; `None` of a default.
+    /// The grant ID, or `None` for a default grant.
     pub id: Option<GrantId>,
     /// Who gets the role.
     pub to: Grantee,
     /// The role.
     pub role: RoleRef,
-    /// The place that it is granted on.
+    /// The resource path.
     pub place: Place,
-    /// Whether the grant also holds below that place.
+    /// Whether the grant also applies below that path.
     pub propagate: bool,
-    /// Whether it takes the verbs of the role away, whoever grants them.
+    /// Whether this is a deny rule, which overrides any grant of the role's verbs.
     pub forbid: bool,
-    /// When it ends by itself, in milliseconds since 1970.
+    /// Expiry time, in milliseconds since the Unix epoch.
     pub until_ms: Option<u64>,
-    /// Until when it counts for nothing, in milliseconds since 1970: somebody tries how it is without it.
+    /// End of a suspension, in milliseconds since the Unix epoch. Used to try out revoking the
+    /// grant.
     pub rests_until_ms: Option<u64>,
-    /// Why it was made.
+    /// Why the grant was created.
     pub reason: Option<String>,
-    /// Who made it.
+    /// Who created the grant.
     pub who: Option<String>,
-    /// Whether somebody has ended it.
+    /// Whether the grant was revoked.
     pub ended: bool,
 }
 
-/// What holds for the users of a host until a grant is made to one of these ranks there.
+/// The grants for a host's local users, until an explicit grant to their rank replaces them.
 static DEFAULTS: LazyLock<[Grant; 3]> = LazyLock::new(|| {
     Rank::ALL.map(|rank| {
         let role = match rank {
@@ -131,7 +133,7 @@ static DEFAULTS: LazyLock<[Grant; 3]> = LazyLock::new(|| {
 });
 
 impl Grant {
-    /// A grant that holds at a place and below it, without an end.
+    /// Creates a grant that applies to a path and everything below it, and never expires.
     pub fn new(to: Grantee, role: RoleRef, place: Place) -> Self {
         Self {
             id: None,
@@ -148,28 +150,29 @@ impl Grant {
         }
     }
 
-    /// What root, the group and everyone else of a host may where no grant was ever made to them:
-    /// root may do everything through every node, the group too, and all others may look.
+    /// Returns the default grants for local users: root and the group may do everything through any
+    /// node, and all others have read access.
     pub fn defaults() -> &'static [Self; 3] {
         &DEFAULTS
     }
 
-    /// Whether it holds at this time, in milliseconds since 1970.
+    /// Whether the grant is in effect at `now_ms`.
     pub fn holds_at(&self, now_ms: u64) -> bool {
         !self.is_over_at(now_ms) && !self.rests_at(now_ms)
     }
 
-    /// Whether it has ended by this time, and does not hold again.
+    /// Whether the grant is revoked or expired at `now_ms`.
     pub fn is_over_at(&self, now_ms: u64) -> bool {
         self.ended || self.until_ms.is_some_and(|until| until <= now_ms)
     }
 
-    /// Whether somebody tries at this time how it is without it.
+    /// Whether the grant is suspended at `now_ms`.
     pub fn rests_at(&self, now_ms: u64) -> bool {
         !self.is_over_at(now_ms) && self.rests_until_ms.is_some_and(|until| now_ms < until)
     }
 
-    /// Reads a grant; `None` where a newer version wrote what this one cannot read.
+    /// Decodes a grant. Returns `None` if a newer version wrote something that this one cannot
+    /// parse.
     pub(super) fn read(id: GrantId, record: &Record) -> Option<Self> {
         let said = record.value(GRANT)?;
         let text = |name: &str| said.get(name).and_then(Value::as_str);
@@ -182,11 +185,12 @@ impl Grant {
             propagate: flag("propagate"),
             forbid: flag("forbid"),
             until_ms: match said.get("until_ms") {
-                // An end that this version cannot read is over for a grant, and not yet for a forbid.
+                // Fail closed: an unreadable expiry ends a grant, but not a deny rule.
                 Some(until) => until.as_u64().or((!flag("forbid")).then_some(0)),
                 None => None,
             },
-            // A rest that this version cannot read goes on for a grant, and is over for a forbid.
+            // Fail closed: an unreadable suspension continues for a grant, and is over for a deny
+            // rule.
             rests_until_ms: {
                 let rests = record.numbers(RESTS, "until_ms");
                 match flag("forbid") {
@@ -200,7 +204,7 @@ impl Grant {
         })
     }
 
-    /// The edit that makes it: for [`Subject::Grant`](super::Subject::Grant).
+    /// Returns the edit that creates the grant, for [`Subject::Grant`](super::Subject::Grant).
     pub fn making(&self, touch: &Touch) -> Edit {
         let mut said = touch.value();
         let more = json!({
@@ -213,14 +217,14 @@ impl Grant {
         Edit { set: [(field(GRANT), said)].into(), ..Edit::default() }
     }
 
-    /// The edit that lets it rest until this time, in milliseconds since 1970.
+    /// Returns the edit that suspends a grant until `until_ms` (milliseconds since the Unix epoch).
     pub fn resting(touch: &Touch, until_ms: u64) -> Edit {
         let mut said = touch.value();
         said["until_ms"] = until_ms.into();
         Edit { set: [(field(RESTS), said)].into(), ..Edit::default() }
     }
 
-    /// The edit that ends it.
+    /// Returns the edit that revokes a grant.
     pub fn ending(touch: &Touch) -> Edit {
         Edit { set: [(field(REMOVED), touch.value())].into(), ..Edit::default() }
     }

@@ -1,15 +1,14 @@
-//! Who may do what.
+//! Role-based access control (RBAC).
 //!
-//! An operation says which [`Right`] it needs: a verb on a resource, such as `settings.modify` on
-//! `/settings/storage/nas1`. [`Access`] is what the Data Center has decided: its users, groups,
-//! roles, [`Grant`]s and tokens, read out of the replica. With what a host knows of its own users it
-//! makes a [`Policy`]. [`decide`] is the one door: it is asked once for each call, and for each item
-//! of a list or a stream, and gives its reason in words.
+//! Each operation requires a [`Right`]: a verb on a resource, such as `settings.modify` on
+//! `/settings/storage/nas1`. [`Access`] holds the cluster's users, groups, roles, [`Grant`]s and
+//! tokens, read from the replica. Combined with a host's local users, it forms a [`Policy`].
+//! [`decide`] is the single authorization point: it runs once per call and per item of a list or
+//! stream, and explains its decision.
 //!
-//! A caller has the rights of all grants that include it, and a forbid takes a right away whoever
-//! grants it. Only root of a host is always let through, on that host. On two sides of a partition
-//! people may decide different things; the reading that allows less counts then, and what was removed
-//! stays removed.
+//! A caller has the rights of all grants that apply to it, and a deny rule (`forbid`) overrides any
+//! grant. Only a host's root is always allowed, on that host. Concurrent edits on two sides of a
+//! partition resolve to the more restrictive reading, and removals are permanent.
 
 mod access_map;
 mod account;

@@ -1,8 +1,8 @@
-//! The names of users, groups, roles and tokens: what may be one, and who shows it where a
-//! partition let two take it.
+//! Names of users, groups, roles and tokens: validation, and resolution of conflicts after a
+//! partition.
 //!
-//! A name belongs to the one that took it first; of two that took it at one moment, to the lower id.
-//! All others show it with a suffix, on every node the same. Letters count without their case.
+//! A name belongs to whichever entry took it first, with ties going to the lower ID. The others
+//! display it with a suffix, identically on every node. Names are case-insensitive.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -11,13 +11,13 @@ use std::sync::Arc;
 use peerage_crdt::composed;
 use peerage_types::time::Hlc;
 
-/// How long a name may be, in characters.
+/// Maximum length of a name, in characters.
 pub const ACCESS_NAME_CHARS_MAX: usize = 64;
 
-/// How many hexadecimal digits an id has.
+/// Number of hexadecimal digits in an ID.
 const ID_DIGITS: usize = 32;
 
-/// A text that cannot be a name.
+/// An invalid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} cannot be a name: take 1 to 64 letters, digits, '.', '_', '-', '+' or '@', the first a \
@@ -25,7 +25,7 @@ const ID_DIGITS: usize = 32;
 )]
 pub struct BadName(pub String);
 
-/// Checks the name of a user, a group, a role or a token, and composes it (NFC).
+/// Validates the name of a user, group, role or token, and normalizes it to NFC.
 ///
 /// # Errors
 /// [`BadName`].
@@ -38,24 +38,24 @@ pub fn access_name(text: &str) -> Result<String, BadName> {
     if fits { Ok(name.into_owned()) } else { Err(BadName(text.chars().take(80).collect())) }
 }
 
-/// Whether two texts are one name.
+/// Compares two names, ignoring case and Unicode normalization.
 pub fn same_name(one: &str, other: &str) -> bool {
     folded(one) == folded(other)
 }
 
-/// The form in which names are compared: composed (NFC), in lower case.
+/// Returns the form in which names are compared: NFC, lowercase.
 pub(super) fn folded(name: &str) -> String {
     composed(name).to_lowercase()
 }
 
-/// A name, as it was given and as it shows.
+/// An assigned name and its display form.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Name {
-    /// The name that shows: the given one, with a suffix where another has that.
+    /// The display name: the assigned one, with a suffix if another entry took it first.
     pub shown: String,
-    /// The name that was given.
+    /// The assigned name.
     pub given: String,
-    /// When it was given.
+    /// When the name was assigned.
     pub(super) since: Hlc,
 }
 
@@ -65,15 +65,15 @@ impl Name {
     }
 }
 
-/// Something with a name that nobody else of its kind shows.
+/// An entry whose display name is unique among its kind.
 pub(super) trait Named: Clone {
     fn name(&self) -> &Name;
     fn name_mut(&mut self) -> &mut Name;
-    /// Whether it is still there: what was removed has given up its name.
+    /// Whether the entry still exists. A removed one gives up its name.
     fn is_there(&self) -> bool;
 }
 
-/// Gives each name to the one that took it first.
+/// Gives each name to the entry that took it first, and a suffix to the others.
 pub(super) fn settle<I: Copy + Ord + Display, T: Named>(all: &mut BTreeMap<I, Arc<T>>) {
     let mut holders: BTreeMap<String, (Hlc, I)> = BTreeMap::new();
     for (id, one) in all.iter().filter(|(_, one)| one.is_there()) {
@@ -85,7 +85,7 @@ pub(super) fn settle<I: Copy + Ord + Display, T: Named>(all: &mut BTreeMap<I, Ar
         let given = &one.name().given;
         let holder = holders.get(&folded(given)).filter(|_| one.is_there());
         let shown = match holder {
-            // No name has a '~', so this one is nobody else's.
+            // Valid names never contain '~', so this one cannot collide.
             Some((_, holder)) if holder != id => format!("{given}~{:.8}", id.to_string()),
             _ => given.clone(),
         };

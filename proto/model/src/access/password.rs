@@ -1,22 +1,22 @@
-//! Which texts may be passwords.
+//! Password policy.
 //!
-//! NIST SP 800-63B-4, section 3.1.1.2: at least 15 characters where a password stands alone, at least
-//! 64 allowed, any characters, no rules about their kinds, and none that is commonly used, expected
-//! or compromised. What people expect is found by its parts: a password that is made of words that
-//! everyone tries first, names that belong to it, numbers and rows of keys is as weak as these.
+//! Follows NIST SP 800-63B-4, section 3.1.1.2: at least 15 characters for a single factor, at least
+//! 64 allowed, any characters, no composition rules, and nothing commonly used, expected or
+//! compromised. Predictable passwords are detected by their parts: common words, related names,
+//! numbers and keyboard runs.
 
 use peerage_crdt::composed;
 
-/// How short a password may be, in characters.
+/// Minimum password length, in characters.
 pub const PASSWORD_CHARS_MIN: usize = 15;
 
-/// How long a password may be, in characters.
+/// Maximum password length, in characters.
 pub const PASSWORD_CHARS_MAX: usize = 512;
 
-/// How many characters must be left when all that is guessed first is taken out.
+/// Minimum number of letters that must remain after removing the predictable parts.
 const LEFT_MIN: usize = 8;
 
-/// What is tried first, in lower case.
+/// Commonly guessed words, in lowercase.
 const GUESSED: [&str; 88] = [
     "abc",
     "access",
@@ -108,14 +108,14 @@ const GUESSED: [&str; 88] = [
     "zaq",
 ];
 
-/// Rows of keys and letters that people run along.
+/// Alphabet and keyboard sequences.
 const ROWS: [&str; 6] =
     ["abcdefghijklmnopqrstuvwxyz", "qwertyuiop", "qwertzuiop", "asdfghjkl", "zxcvbnm", "yxcvbnm"];
 
-/// How many neighbours of a row, or equal characters, are one guess.
+/// Minimum length of a sequence or repetition that counts as predictable.
 const RUN_MIN: usize = 3;
 
-/// Why a text is no password.
+/// Why a password is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Weak {
     /// It has too few characters.
@@ -127,7 +127,7 @@ pub enum Weak {
     /// It has too many characters.
     #[error("the password has {0} characters, and {PASSWORD_CHARS_MAX} are the most")]
     Long(usize),
-    /// It is made of what is tried first.
+    /// It consists of predictable parts.
     #[error(
         "the password is made of words, names, numbers or rows of keys that are guessed first: take \
          a few words that do not belong together"
@@ -135,7 +135,8 @@ pub enum Weak {
     Guessed,
 }
 
-/// Checks a new password. `names` are those that belong to it: the user's, the Data Center's.
+/// Checks a new password. `names` are related names that it must not rely on, such as the user's
+/// and the cluster's.
 ///
 /// # Errors
 /// [`Weak`].
@@ -157,7 +158,7 @@ pub fn check_password(password: &str, names: &[&str]) -> Result<(), Weak> {
     if left(&text, &names) < LEFT_MIN { Err(Weak::Guessed) } else { Ok(()) }
 }
 
-/// How many characters are left when all guesses are taken out, from the left, the longest first.
+/// Counts the letters that remain after greedily removing predictable parts, left to right.
 fn left(text: &[char], names: &[Vec<char>]) -> usize {
     let (mut at, mut left) = (0, 0);
     while at < text.len() {
@@ -181,7 +182,7 @@ fn begins(text: &[char], word: impl Iterator<Item = char>) -> bool {
     word.into_iter().all(|c| text.next() == Some(&c))
 }
 
-/// How many characters at the beginning repeat one, or run along a row; 0 where these are few.
+/// Returns the length of the leading repetition or sequence, or 0 if it is too short.
 fn run(text: &[char]) -> usize {
     let same = text.iter().take_while(|c| **c == text[0]).count();
     let along = |row: &str| {
@@ -198,7 +199,7 @@ fn run(text: &[char]) -> usize {
     if longest >= RUN_MIN { longest } else { 0 }
 }
 
-/// A character without the disguise that everyone knows: `p4$$w0rd` reads `password`.
+/// Undoes common character substitutions, so that `p4$$w0rd` becomes `password`.
 fn plain(c: char) -> char {
     match c {
         '0' => 'o',

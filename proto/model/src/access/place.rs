@@ -1,5 +1,5 @@
-//! The places on which roles are granted: paths in the tree of resources, with nodes and users by
-//! their ids, so that another name changes no right.
+//! Resource paths on which roles are granted. Nodes and users are stored by ID, so renaming them
+//! does not affect rights.
 
 use std::fmt;
 
@@ -7,19 +7,19 @@ use peerage_cluster::roster::Roster;
 use peerage_crdt::{self as replica, composed};
 use peerage_types::id::{NodeId, UserId};
 
-/// How long a path may be, in bytes: a setting's, with its folder.
+/// Maximum path length in bytes: a setting's path plus its prefix.
 const PLACE_BYTES_MAX: usize = replica::path::PATH_BYTES_MAX + 16;
 
-/// Why a text is no place that a role can be granted on.
+/// An invalid resource path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PlaceError {
-    /// It does not begin as a path does.
+    /// The path does not match any resource type.
     #[error(
         "{0:?} is no path to grant on: write / for everything, or /nodes/NAME, /settings/PATH, \
          /access, /access/users/NAME, /certs/NAME"
     )]
     Malformed(String),
-    /// What follows `/settings/` can be no path of a setting.
+    /// The part after `/settings/` is not a valid settings path.
     #[error(transparent)]
     Setting(#[from] replica::NameError),
     /// There is no such node.
@@ -33,9 +33,9 @@ pub enum PlaceError {
 /// A path that a role is granted on.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// `/`, or parts that each follow a slash.
+    /// `/`, or a sequence of slash-prefixed segments.
     text: Box<str>,
-    /// The id that the path names.
+    /// The node or user ID in the path.
     id: Option<Id>,
 }
 
@@ -46,17 +46,17 @@ enum Id {
 }
 
 impl Place {
-    /// `/`: everything.
+    /// Returns `/`, which covers everything.
     pub fn root() -> Self {
         Self { text: "/".into(), id: None }
     }
 
-    /// Whether it is everything.
+    /// Whether this is `/`.
     pub fn is_root(&self) -> bool {
         &*self.text == "/"
     }
 
-    /// Reads a path in which nodes and users stand by their ids, as it is kept.
+    /// Parses the stored form, in which nodes and users are IDs.
     pub(super) fn read(text: &str) -> Option<Self> {
         let parts: Vec<&str> = text.split('/').skip(1).collect();
         let fits = text.starts_with('/')
@@ -73,11 +73,11 @@ impl Place {
         Some(Self { text: text.into(), id })
     }
 
-    /// The place that a person means by a path, in which nodes and users stand by their names. `user`
-    /// finds a user by its name.
+    /// Parses a user-supplied path, in which nodes and users are names. `user` looks up a user by
+    /// name.
     ///
     /// # Errors
-    /// [`PlaceError`], with what to write instead.
+    /// [`PlaceError`], with a suggested correction.
     pub(super) fn meant(
         text: &str,
         roster: &Roster,
@@ -102,18 +102,18 @@ impl Place {
                 replica::Path::setting(&path)?;
             }
             ["nodes" | "settings" | "access"] | ["access", "users"] | ["certs", ..] => {}
-            // Nothing lies there, so a forbid there would take nothing away.
+            // No resource exists there, so a deny rule would silently have no effect.
             _ => return Err(malformed()),
         }
         Self::read(&format!("/{}", parts.join("/"))).ok_or_else(malformed)
     }
 
-    /// The path as it is kept, with ids.
+    /// Returns the stored form, with IDs.
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// The node that the path names.
+    /// Returns the node in the path, if any.
     pub(super) fn node(&self) -> Option<NodeId> {
         match self.id {
             Some(Id::Node(id)) => Some(id),
@@ -121,7 +121,7 @@ impl Place {
         }
     }
 
-    /// The same path, with this node in place of the one that it names.
+    /// Returns the same path with its node replaced by `node`.
     pub(super) fn on_node(&self, node: NodeId) -> Self {
         match self.id {
             Some(Id::Node(id)) => {
@@ -132,7 +132,7 @@ impl Place {
         }
     }
 
-    /// The path as people write it, with names. `user` names a user.
+    /// Formats the path with names in place of IDs. `user` returns a user's name.
     pub(super) fn shown(&self, roster: &Roster, user: impl Fn(&UserId) -> String) -> String {
         match self.id {
             Some(Id::Node(id)) => self.text.replacen(&id.to_string(), &roster.name_of(&id), 1),
@@ -141,7 +141,7 @@ impl Place {
         }
     }
 
-    /// Whether this place is `spot` or, where `below` is set, lies above it.
+    /// Whether this path equals `spot` or, if `below` is set, is an ancestor of it.
     pub(super) fn covers(&self, spot: Spot<'_>, below: bool) -> bool {
         let (mut granted, mut own) = (self.parts(), spot.parts());
         loop {
@@ -154,7 +154,7 @@ impl Place {
         }
     }
 
-    /// This place as that of a right.
+    /// Returns the resource that this path denotes.
     pub(super) fn spot(&self) -> Spot<'_> {
         match self.id {
             Some(Id::User(id)) => Spot::Account(Some(id)),
@@ -173,14 +173,14 @@ impl fmt::Display for Place {
     }
 }
 
-/// A resource with an id in place of the name that a request gives it.
+/// A resource whose node or user name has been resolved to an ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Spot<'a> {
     /// `/`.
     Root,
-    /// A node; `None` where there is no node of that name.
+    /// A node, or `None` if the name is unknown.
     Node(Option<NodeId>),
-    /// A guest: its node, as above, the word of its engine, and its key.
+    /// A guest: its node (`None` if unknown), engine name and key.
     Guest(Option<NodeId>, &'a str, &'a str),
     /// A setting.
     Setting(&'a str),
@@ -188,9 +188,9 @@ pub(super) enum Spot<'a> {
     Cert(&'a str),
     /// `/access`.
     Access,
-    /// A user's account; `None` where there is no user of that name.
+    /// A user's account, or `None` if the name is unknown.
     Account(Option<UserId>),
-    /// The place of a grant.
+    /// The path of a grant.
     Place(&'a Place),
 }
 
@@ -223,23 +223,23 @@ impl<'a> Spot<'a> {
     }
 }
 
-/// A part of a path, between two slashes.
+/// One segment of a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Part<'a> {
     Word(&'a str),
     Id(Id),
-    /// A name that nobody has. No place names it.
+    /// An unknown name, which matches no path.
     Nobody,
 }
 
-/// The parts of a path, made without a copy of them.
+/// A non-allocating iterator over the segments of a path.
 struct Parts<'a> {
-    /// The parts that stand first.
+    /// The leading segments.
     fixed: [Option<Part<'a>>; 5],
     at: usize,
-    /// The text of the parts that follow.
+    /// The remaining segments, unsplit.
     rest: Option<&'a str>,
-    /// The id that stands in `rest`.
+    /// The ID contained in `rest`.
     id: Option<Id>,
 }
 

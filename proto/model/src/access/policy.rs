@@ -1,4 +1,4 @@
-//! The policy: what the Data Center has decided, with what this host knows of its own users.
+//! The authorization policy: the cluster's RBAC configuration plus this host's local users.
 
 use std::sync::Arc;
 
@@ -8,37 +8,37 @@ use peerage_types::id::NodeId;
 use super::access_map::Access;
 use super::caller::{Asker, Caller, Local, Process, Rank};
 
-/// What [`decide`](super::decide) decides by. The agent makes a new one when a part of it changes.
+/// The input to [`decide`](super::decide). The agent builds a new one whenever a part changes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Policy {
-    /// How this host's users are told apart.
+    /// How this host's local users are classified.
     pub host: Arc<Host>,
     /// This node.
     pub me: NodeId,
-    /// The members, by whose names requests name nodes.
+    /// The roster, for resolving node names in requests.
     pub roster: Arc<Roster>,
-    /// Users, groups, roles, grants and tokens; none where the node is in no Data Center.
+    /// Users, groups, roles, grants and tokens. Empty on a standalone node.
     pub access: Arc<Access>,
-    /// The time by which grants, tokens and users end, in milliseconds since 1970.
+    /// The time against which expiry is checked, in milliseconds since the Unix epoch.
     pub now_ms: u64,
 }
 
-/// How a host's users are told apart.
+/// The data needed to classify a host's local users.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
     /// The user that the agent runs as.
     pub agent_uid: u32,
     /// The name of the group whose members are [`Rank::Group`].
     pub group: String,
-    /// The id of that group; `None` where the host has no such group.
+    /// The ID of that group, or `None` if the host has no such group.
     pub group_id: Option<u32>,
     /// The names of the users that the host lists as members of that group.
     pub members: Vec<String>,
 }
 
 impl Host {
-    /// What a process is on this host. Its group is judged by the groups that it has, or by the
-    /// host's list, so that a user who was just added need not log in again.
+    /// Returns the rank of a process. Group membership is taken from the process's groups or the
+    /// host's member list, so a newly added user need not log in again.
     pub fn rank(&self, process: &Process) -> Rank {
         let is_listed = |user: &String| self.members.contains(user);
         let is_in_group = self.group_id.is_some_and(|id| {
@@ -56,8 +56,8 @@ impl Host {
 }
 
 impl Policy {
-    /// The caller as this node tells it to another one, to which it forwards the call; `None` where
-    /// the call was forwarded already.
+    /// Returns the identity to send when forwarding the call, or `None` if it was already
+    /// forwarded.
     pub fn asker(&self, caller: &Caller) -> Option<Asker> {
         match caller {
             Caller::Process(process) => {

@@ -1,4 +1,4 @@
-//! The initial permissions of a private Data Center.
+//! The initial permissions of a private cluster.
 
 use peerage_crdt::{Edit, Path};
 use peerage_types::id::{GrantId, RoleId};
@@ -15,8 +15,8 @@ use super::role::RoleRef;
 /// that it does not know.
 const ROLE: &str = "StatusViewer";
 
-/// Returns the edits that leave the other users of all hosts only the state of the nodes.
-/// `new_id` draws random ids.
+/// Returns the edits that restrict the other local users of all hosts to viewing node status.
+/// `new_id` generates random IDs.
 pub fn private_permissions(
     touch: &Touch,
     mut new_id: impl FnMut() -> [u8; 16],
@@ -25,7 +25,7 @@ pub fn private_permissions(
     let verbs = [Area::Node, Area::Member].map(Verb::audit).into_iter().collect();
     let comment = "sees the state of the nodes, and no settings or users";
     let definition = OwnRole::editing(None, Some(ROLE), Some(comment), Some(verbs));
-    // The default ends with the first grant on `/`, even if that has ended too.
+    // Any grant on `/`, even a revoked one, disables the default.
     let mut end_of_default = Grant::new(others, RoleRef::Own(role), Place::root()).making(touch);
     end_of_default.set.extend(Grant::ending(touch).set);
     // On `/`, `member.audit` would also list the invitations.

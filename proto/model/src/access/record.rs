@@ -1,8 +1,8 @@
-//! The records of users, groups, roles, grants and tokens: where each lies, and how it is read.
+//! Paths and decoding of the records of users, groups, roles, grants and tokens.
 //!
-//! Where two sides of a partition wrote different things, the reading that allows less counts. So a
-//! flag or an element of a list has two readings: it *surely* holds where all writers said it, and
-//! *maybe* where one did. What gives a right has to hold surely; what takes one away, maybe.
+//! Concurrent writes resolve to the more restrictive reading. A flag or list element therefore has
+//! two readings: it is *sure* if all concurrent writes set it, and *maybe* if any did. Granting a
+//! right requires sure; denying one requires only maybe.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,34 +11,34 @@ use peerage_types::id::{GrantId, GroupId, NodeId, RoleId, TokenId, UserId};
 use peerage_types::time::Hlc;
 use serde_json::{Value, json};
 
-/// What the paths of all records begin with.
+/// Path prefix of all RBAC records.
 pub(super) const ROOT: &str = "@access/";
 
-/// The record of the sessions that were ended before their time.
+/// Path of the record of revoked sessions.
 const ENDED: &str = "@access/ended";
 
-/// What names the node on which something was asked, in the value that a [`Touch`] makes.
+/// The key, in the value of a [`Touch`], of the node on which the request was made.
 pub(super) const MADE_ON: &str = "by";
 
-/// What a record is about.
+/// The entity that an RBAC record describes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     /// A user.
     User(UserId),
     /// A group of users.
     Group(GroupId),
-    /// A role that the Data Center has made for itself.
+    /// A custom role.
     Role(RoleId),
     /// A grant.
     Grant(GrantId),
     /// An API token.
     Token(TokenId),
-    /// The sessions that were ended before their time.
+    /// The list of revoked sessions.
     Ended,
 }
 
 impl Subject {
-    /// The path of the record.
+    /// Returns the path of the record.
     pub fn path(self) -> Path {
         let text = match self {
             Self::User(id) => format!("{ROOT}user/{id}"),
@@ -51,8 +51,7 @@ impl Subject {
         text.parse().expect("an id in hex is a well-formed part of a path")
     }
 
-    /// What the record at a path is about. An id can be written in several ways, and only one of
-    /// them counts.
+    /// Parses a record's path. Only the canonical spelling of the ID is accepted.
     pub fn at(path: &Path) -> Option<Self> {
         let (kind, id) = match path.as_str().strip_prefix(ROOT)? {
             "ended" => return Some(Self::Ended),
@@ -70,24 +69,23 @@ impl Subject {
     }
 }
 
-/// What a record says, as far as it counts.
+/// The fields of an RBAC record, including conflicting values.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Record {
     fields: BTreeMap<String, Said>,
 }
 
-/// What a field says.
+/// The concurrent values of one field.
 #[derive(Debug, Clone)]
 struct Said {
-    /// The values of those that wrote it without knowledge of each other, the one that shows first;
-    /// `None` of one that took the field away.
+    /// The values, winner first. `None` is a deletion.
     values: Vec<Option<Value>>,
-    /// When the value that shows was written.
+    /// When the winning value was written.
     at: Hlc,
 }
 
 impl Record {
-    /// Reads a document; `None` where it says nothing.
+    /// Reads a document. Returns `None` if it has no fields.
     pub(super) fn of(document: &Document) -> Option<Self> {
         let mut fields = BTreeMap::new();
         for (field, value, change) in document.fields() {
@@ -103,7 +101,7 @@ impl Record {
         (!fields.is_empty()).then_some(Self { fields })
     }
 
-    /// What the record will say after an edit that was written at this time.
+    /// Returns the record as it would be after `edit` is written at time `at`.
     pub(super) fn edited(mut self, edit: &Edit, at: Hlc) -> Self {
         for (field, value) in &edit.set {
             let said = Said { values: vec![Some(value.clone())], at };
@@ -113,35 +111,35 @@ impl Record {
         self
     }
 
-    /// The value that shows.
+    /// Returns the winning value.
     pub(super) fn value(&self, field: &str) -> Option<&Value> {
         self.fields.get(field)?.values.first()?.as_ref()
     }
 
-    /// When the value that shows was written.
+    /// Returns when the winning value was written.
     pub(super) fn since(&self, field: &str) -> Hlc {
         self.fields.get(field).map_or(Hlc::ZERO, |said| said.at)
     }
 
-    /// The text that shows.
+    /// Returns the winning value as a string.
     pub(super) fn text(&self, field: &str) -> Option<String> {
         self.value(field)?.as_str().map(str::to_owned)
     }
 
-    /// The text, where all that wrote it without knowledge of each other wrote the same.
+    /// Returns the string, if all concurrent writes agree on it.
     pub(super) fn agreed(&self, field: &str) -> Option<String> {
         self.agreed_value(field)?.as_str().map(str::to_owned)
     }
 
-    /// The value, where all that wrote it without knowledge of each other wrote the same.
+    /// Returns the value, if all concurrent writes agree on it.
     pub(super) fn agreed_value(&self, field: &str) -> Option<&Value> {
         let values = &self.fields.get(field)?.values;
         let value = values.first()?.as_ref()?;
         values.iter().all(|other| other.as_ref() == Some(value)).then_some(value)
     }
 
-    /// The fields that begin with `prefix`, each with the texts that anyone gave it. An empty text stands
-    /// for whoever took the field away.
+    /// Returns the fields that start with `prefix`, each with all its concurrent strings. A
+    /// deletion appears as an empty string.
     pub(super) fn claims(
         &self,
         prefix: &'static str,
@@ -156,7 +154,7 @@ impl Record {
         })
     }
 
-    /// All texts that were written without knowledge of each other, as one text.
+    /// Returns all concurrent strings, sorted and joined with `+`.
     pub(super) fn joined(&self, field: &str) -> String {
         let values = self.fields.get(field).map_or(&[][..], |said| &said.values);
         let mut texts: Vec<&str> = values.iter().flatten().filter_map(Value::as_str).collect();
@@ -164,32 +162,32 @@ impl Record {
         texts.join("+")
     }
 
-    /// The earliest of the times that anyone gave.
+    /// Returns the earliest of the concurrent times.
     pub(super) fn earliest(&self, field: &str) -> Option<u64> {
         let values = &self.fields.get(field)?.values;
         values.iter().flatten().filter_map(Value::as_u64).min()
     }
 
-    /// The numbers of this name in all values that were written without knowledge of each other; `None` in the
-    /// place of one that cannot be read.
+    /// Returns the number under the key `name` in each concurrent value, or `None` for one that is
+    /// unreadable.
     pub(super) fn numbers(&self, field: &str, name: &str) -> impl Iterator<Item = Option<u64>> {
         let values = self.fields.get(field).into_iter().flat_map(|said| &said.values).flatten();
         values.map(move |value| value.get(name).and_then(Value::as_u64))
     }
 
-    /// The latest of the times that anyone gave.
+    /// Returns the latest of the concurrent times.
     pub(super) fn latest(&self, field: &str) -> Option<u64> {
         let values = &self.fields.get(field)?.values;
         values.iter().flatten().filter_map(Value::as_u64).max()
     }
 
-    /// Whether anyone has set the field.
+    /// Whether any concurrent write sets the field.
     pub(super) fn maybe(&self, field: &str) -> bool {
         self.fields.get(field).is_some_and(|said| said.values.iter().any(Option::is_some))
     }
 
-    /// The elements of the list whose fields begin with `prefix`, each with whether it surely is in
-    /// the list.
+    /// Returns the elements of the list stored in fields that start with `prefix`, each with
+    /// whether all concurrent writes include it.
     pub(super) fn elements(&self, prefix: &str) -> impl Iterator<Item = (&str, bool)> {
         self.fields.iter().filter_map(move |(field, said)| {
             let element = field.strip_prefix(prefix)?;
@@ -198,30 +196,30 @@ impl Record {
         })
     }
 
-    /// The fields among these that the record has.
+    /// Returns those of `names` that the record has.
     pub(super) fn those_of(&self, names: &[&str]) -> impl Iterator<Item = Field> {
         names.iter().filter(|name| self.maybe(name)).map(|name| field(name))
     }
 }
 
-/// The name of a field of a record.
+/// Parses a known-valid field name.
 pub(super) fn field(name: &str) -> Field {
     name.parse().expect("the field names of records are well-formed")
 }
 
-/// Who did something to a record, where and when: the value that tells how it began or ended.
+/// Who created or revoked a record, on which node and when.
 #[derive(Debug, Clone)]
 pub struct Touch {
-    /// The node on which it was asked.
+    /// The node on which the request was made.
     pub by: NodeId,
-    /// Who asked.
+    /// The requester.
     pub actor: Actor,
-    /// When, in milliseconds since 1970.
+    /// The time, in milliseconds since the Unix epoch.
     pub at_ms: u64,
 }
 
 impl Touch {
-    /// Adds to the first edit of a record who added its subject.
+    /// Adds this stamp to the edit that creates a record.
     pub fn adding(&self, mut edit: Edit) -> Edit {
         edit.set.insert(field("added"), self.value());
         edit

@@ -1,20 +1,20 @@
-//! What can be allowed: verbs on resources.
+//! Rights (privileges): verbs on resources.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// What a verb is about.
+/// The subsystem that a verb applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Area {
-    /// The Data Center as a whole.
+    /// The cluster as a whole.
     DataCenter,
-    /// A node's own affairs: its identity, its links, its disk.
+    /// A node's own state: identity, links and disk.
     Node,
-    /// Who belongs to the Data Center, and under which name.
+    /// Cluster membership and member names.
     Member,
     /// The settings.
     Settings,
-    /// The settings that are secret, in the clear.
+    /// The plaintext of secret settings.
     Secrets,
     /// Users, groups, roles, grants and tokens.
     Access,
@@ -22,12 +22,12 @@ pub enum Area {
     Guest,
     /// Certificates.
     Cert,
-    /// What happened.
+    /// The event feed.
     Events,
 }
 
 impl Area {
-    /// Its word, as rights begin with it.
+    /// Returns the name that prefixes this area's verbs.
     pub const fn word(self) -> &'static str {
         match self {
             Self::DataCenter => "dc",
@@ -43,18 +43,18 @@ impl Area {
     }
 }
 
-/// What a verb does.
+/// The action part of a verb.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Deed {
-    /// Looks.
+    /// Read access.
     Audit,
-    /// Changes.
+    /// Write access.
     Modify,
-    /// Invites nodes into the Data Center.
+    /// Inviting nodes to the cluster.
     Invite,
-    /// Starts and stops.
+    /// Starting and stopping guests.
     Power,
-    /// Handles what a user signs in with: its password, its tokens, its sessions.
+    /// Managing a user's credentials: password, tokens and sessions.
     Keys,
 }
 
@@ -70,31 +70,31 @@ impl Deed {
     }
 }
 
-/// What is done, such as `settings.modify`.
+/// A privilege, such as `settings.modify`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Verb {
-    /// What it is about.
+    /// The subsystem.
     pub area: Area,
-    /// What it does.
+    /// The action.
     pub deed: Deed,
 }
 
-/// No verb has this name.
+/// An unknown verb name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("there is no right {0:?}; there are: {all}", all = Verb::ALL.map(|verb| verb.to_string()).join(", "))]
 pub struct NoVerb(pub String);
 
 impl Verb {
-    /// Invites nodes into the Data Center.
+    /// Inviting nodes to the cluster.
     pub const INVITE: Self = Self { area: Area::Member, deed: Deed::Invite };
 
-    /// Starts and stops guests.
+    /// Starting and stopping guests.
     pub const POWER: Self = Self { area: Area::Guest, deed: Deed::Power };
 
-    /// Handles what a user signs in with.
+    /// Managing a user's credentials.
     pub const KEYS: Self = Self { area: Area::Access, deed: Deed::Keys };
 
-    /// All verbs that there are.
+    /// All verbs.
     pub const ALL: [Self; 18] = [
         Self::audit(Area::DataCenter),
         Self::modify(Area::DataCenter),
@@ -116,17 +116,17 @@ impl Verb {
         Self::audit(Area::Events),
     ];
 
-    /// Looks at something.
+    /// Returns the verb for reading an area.
     pub const fn audit(area: Area) -> Self {
         Self { area, deed: Deed::Audit }
     }
 
-    /// Changes something.
+    /// Returns the verb for modifying an area.
     pub const fn modify(area: Area) -> Self {
         Self { area, deed: Deed::Modify }
     }
 
-    /// The right to use this verb on a resource.
+    /// Returns the right to use this verb on a resource.
     pub const fn on(self, on: Resource<'_>) -> Right<'_> {
         Right { verb: self, on }
     }
@@ -147,14 +147,12 @@ impl fmt::Display for Verb {
     }
 }
 
-/// What a verb is used on: a place in the tree of paths. It borrows the name from the request or
-/// the item.
+/// The target of a verb: a path in the resource tree. Borrows its names from the request or item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resource<'a> {
-    /// `/`: the Data Center.
+    /// `/`: the whole cluster.
     Root,
-    /// `/nodes/ID`, with the text that the request names the node by: its name, its id or the
-    /// beginning of its id.
+    /// `/nodes/ID`, with the node as given in the request: a name, ID or ID prefix.
     Node(&'a str),
     /// `/nodes/ID` of the node that received the request.
     ThisNode,
@@ -162,29 +160,29 @@ pub enum Resource<'a> {
     Guest {
         /// Its node, as for [`Resource::Node`].
         node: &'a str,
-        /// The word of its engine.
+        /// The name of its engine.
         engine: &'a str,
-        /// The name of a container, the id of a VM.
+        /// The container name or VM ID.
         key: &'a str,
     },
     /// `/settings/PATH`.
     Setting(&'a str),
     /// `/certs/NAME`. The empty name means `/certs`: all certificates, with accounts, plugins and the CA.
     Cert(&'a str),
-    /// `/access`: groups, roles, and who there is.
+    /// `/access`: groups, roles and the user list.
     Access,
-    /// `/access/users/ID`, with the text that the request names the user by: its name or its id.
+    /// `/access/users/ID`, with the user as given in the request: a name or ID.
     Account(&'a str),
-    /// The caller's own account. Everyone may look at it and handle its keys.
+    /// The caller's own account. Every user may view it and manage its credentials.
     Own,
-    /// A path as a person writes it, such as `/nodes/pve-1`.
+    /// A user-supplied path, such as `/nodes/pve-1`.
     Path(&'a str),
     /// The path of the grant with this id.
     Grant(&'a str),
     /// The account of the user whose token has this name or id.
     Token(&'a str),
-    /// Any place where the caller has the verb. An agent asks this before it answers with a list or
-    /// a stream, whose items it then checks one by one, and before it reads a body that names the
+    /// Any path on which the caller has the verb. Checked before returning a list or stream, whose
+    /// items are then checked individually, and before reading a request body that names the
     /// resource.
     Anywhere,
 }

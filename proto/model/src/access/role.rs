@@ -1,4 +1,4 @@
-//! Roles: sets of verbs with a name.
+//! Roles: named sets of verbs.
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,12 +21,12 @@ impl Verbs {
         self.0 & Self::bit(verb) != 0
     }
 
-    /// How many verbs it has.
+    /// Returns the number of verbs.
     pub fn count(self) -> usize {
         self.0.count_ones() as usize
     }
 
-    /// The verbs, in the order of [`Verb::ALL`].
+    /// Iterates over the verbs in the order of [`Verb::ALL`].
     pub fn iter(self) -> impl Iterator<Item = Verb> {
         Verb::ALL.into_iter().filter(move |verb| self.has(*verb))
     }
@@ -48,20 +48,20 @@ impl fmt::Debug for Verbs {
     }
 }
 
-/// The roles that every Data Center has.
+/// The roles that every cluster has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BuiltIn {
-    /// Invites nodes into the Data Center. Root of a node may decide who may do what, so whoever invites
-    /// a host of his own can make himself administrator.
+    /// Invites nodes to the cluster. Root on any node can manage permissions, so a user who invites
+    /// their own host can become an administrator.
     Inviter,
-    /// Looks at guests, and starts and stops them.
+    /// Views, starts and stops guests.
     GuestOperator,
     /// Reads and writes settings.
     SettingsEditor,
-    /// Looks at everything but secrets, and changes nothing.
+    /// Views everything except secrets, and changes nothing.
     Auditor,
-    /// Runs the Data Center: everything but secrets and who may do what. It invites nodes, too, with all
-    /// that follows from this.
+    /// Everything except secrets and managing permissions. Includes inviting nodes, with the same
+    /// escalation risk.
     Operator,
     /// Has every verb.
     Administrator,
@@ -78,7 +78,7 @@ impl BuiltIn {
         Self::Administrator,
     ];
 
-    /// The name of the role.
+    /// Returns the name of the role.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Inviter => "Inviter",
@@ -90,7 +90,7 @@ impl BuiltIn {
         }
     }
 
-    /// What the role is for.
+    /// Returns a description of the role.
     pub const fn comment(self) -> &'static str {
         match self {
             Self::Inviter => "invites nodes; give it only to people who may be administrators",
@@ -104,12 +104,12 @@ impl BuiltIn {
         }
     }
 
-    /// The role of this name, whatever its case.
+    /// Looks up a role by name, ignoring case.
     pub fn named(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|role| role.name().eq_ignore_ascii_case(text))
     }
 
-    /// The verbs of the role.
+    /// Returns the verbs of the role.
     pub fn verbs(self) -> Verbs {
         let has = |verb: &Verb| match self {
             Self::Inviter => *verb == Verb::INVITE || *verb == Verb::audit(Area::Member),
@@ -126,13 +126,13 @@ impl BuiltIn {
     }
 }
 
-/// Which role is meant: by its name where it is built in, else by its id.
+/// A reference to a role: by name if built in, otherwise by ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum RoleRef {
     /// A built-in role.
     BuiltIn(BuiltIn),
-    /// A role that the Data Center has made for itself.
+    /// A custom role.
     Own(RoleId),
 }
 

@@ -1,5 +1,5 @@
-//! Tests of the decisions: for each kind of caller, against an oracle that knows no short cuts, and
-//! where two sides of a partition decided different things.
+//! Authorization tests: for each kind of caller, against a naive reference implementation, and with
+//! conflicting edits from a partition.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -90,7 +90,7 @@ fn where_the_group_is_missing_nobody_is_in_it() {
     assert!(refusal.hint().contains("no group \"peerage\""), "{}", refusal.hint());
 }
 
-/// A Data Center that is founded anew out of a backup has another first node, and no other member.
+/// A cluster restored from a backup has a different first node and no other members.
 #[test]
 fn written_anew_everybody_has_the_rights_that_were_decided_and_a_default_stays_off() {
     let mut old = side(1);
@@ -107,7 +107,7 @@ fn written_anew_everybody_has_the_rights_that_were_decided_and_a_default_stays_o
     let on_gone = old.place("/nodes/pve-7");
     old.grant(&Grant::new(Grantee::User(ALICE), role(BuiltIn::Operator), on_gone));
     let all = Grantee::Local(Rank::Group, None);
-    // The role of this grant was removed, and the grant ended with it.
+    // This grant's role was removed, which revoked the grant.
     let of_old = RoleRef::Own(RoleId([5; 16]));
     let default = old.grant(&Grant::new(all, of_old, Place::root()));
     old.write(Subject::Grant(default).path(), Grant::ending(&touch()));
@@ -152,8 +152,8 @@ fn another_name_of_a_node_or_of_a_user_changes_no_right() {
     assert_eq!(shown, ["/nodes/web"]);
 }
 
-/// Who steals it could otherwise be administrator for good: by another token, by a user, or as root of a
-/// host that it invites.
+/// A stolen token could otherwise give permanent administrator access: through another token, a new
+/// user, or root on an invited host.
 #[test]
 fn a_token_for_all_that_its_user_may_leads_to_no_further_rights() {
     let mut side = side(1);
@@ -272,7 +272,7 @@ fn of_two_sides_of_a_partition_the_reading_that_allows_less_counts() {
     let may = |side: &Side| decide(&policy(side), &user(ALICE), WRITE).allows();
     assert!(may(&a) && may(&b));
 
-    // One side takes alice out of the group that may all, the other puts her in again.
+    // One side removes alice from the privileged group, the other re-adds her.
     a.change(ALICE, &Wish { quits: vec![ops], ..Wish::default() });
     b.change(ALICE, &Wish { quits: vec![ops], ..Wish::default() });
     b.change(ALICE, &Wish { enters: vec![ops], ..Wish::default() });
@@ -283,7 +283,7 @@ fn of_two_sides_of_a_partition_the_reading_that_allows_less_counts() {
     b.meet(&mut a);
     assert!(may(&a) && may(&b), "a later decision settles it");
 
-    // One side puts her into the group that is barred, the other takes her out of it.
+    // One side adds her to the denied group, the other removes her from it.
     a.change(ALICE, &Wish { enters: vec![barred], ..Wish::default() });
     b.meet(&mut a);
     a.change(ALICE, &Wish { quits: vec![barred], ..Wish::default() });
@@ -386,7 +386,7 @@ fn the_last_administrator_who_can_sign_in_is_told_apart() {
     assert!(!now.is_locked_out_by(&after(&Wish { comment: Some("x".into()), ..Wish::default() })));
     assert!(!without_password.is_locked_out_by(&after(&expires)), "there was none before");
 
-    // Who may not change users any more could not end what bars it, either.
+    // A user who is denied on `/access` could not lift that rule either.
     let place = side.place("/access");
     side.grant(&Grant { place, forbid: true, ..everything(Grantee::User(ALICE)) });
     assert!(now.is_locked_out_by(&policy(&side)));
@@ -420,7 +420,7 @@ fn groups_stand_in_eight_others_at_most_and_in_no_circle() {
     );
 }
 
-/// Each of 18 groups in each of the next 18, six times over: 34 million rows of groups.
+/// Six fully connected layers of 18 groups give 34 million chains.
 #[test]
 fn groups_that_stand_in_many_ways_in_others_are_counted_at_once() {
     let mut side = side(1);
@@ -474,7 +474,7 @@ fn who_handles_accounts_handles_none_that_may_more() {
     let looks = Verb::audit(Area::Access).on(Resource::Account("alice"));
     assert!(decide(&policy, &user(bob), looks).allows());
 
-    // Whoever invites a host of his own is root of a member, and decides who may do what.
+    // A user who invites their own host becomes root on a member, and can then manage permissions.
     let invites = RoleRef::BuiltIn(BuiltIn::Inviter);
     side.grant(&Grant::new(Grantee::User(carol), invites, Place::root()));
     let (policy, bob) = (self::policy(&side), user(bob));
@@ -548,7 +548,7 @@ fn a_forbid_outlasts_the_role_and_the_group_that_it_names() {
     let may = |side: &Side| decide(&policy(side), &user(ALICE), WRITE).allows();
     assert!(may(&a) && may(&b));
 
-    // One side forbids the role, the other removes it.
+    // One side denies the role, the other removes it.
     let forbid = Grant::new(Grantee::User(ALICE), RoleRef::Own(role), Place::root());
     let forbid = a.grant(&Grant { forbid: true, ..forbid });
     let gone = Access::of(&b.replica).removing(&b.replica, Subject::Role(role), &touch());
@@ -559,7 +559,7 @@ fn a_forbid_outlasts_the_role_and_the_group_that_it_names() {
     b.meet(&mut a);
     assert!(may(&a) && may(&b));
 
-    // One side bars a group, the other removes one that is in it, and through which alice is barred.
+    // One side denies a group, the other removes the subgroup through which alice is in it.
     a.grant(&Grant { forbid: true, ..everything(Grantee::Group(barred)) });
     let gone = Access::of(&b.replica).removing(&b.replica, Subject::Group(inner), &touch());
     gone.into_iter().for_each(|(path, edit)| b.write(path, edit));
@@ -630,7 +630,7 @@ fn a_ticket_holds_on_every_member_until_something_ends_it() {
     assert_eq!((renewed.session, renewed.times.begun_ms), (ticket.session, NOW_MS));
     assert_eq!(renewed.times.idle_ms(), NOW_MS + hour / 2 + hour);
 
-    // Nobody can alter it, or sign it for another node.
+    // A ticket cannot be altered, or signed on behalf of another node.
     for at in (0..text.len()).step_by(7) {
         let mut other = text.clone().into_bytes();
         other[at] = if other[at] == b'A' { b'B' } else { b'A' };
@@ -639,7 +639,7 @@ fn a_ticket_holds_on_every_member_until_something_ends_it() {
     let stolen = ticket.signed(&Keypair::from_seed([2; 32]));
     assert_eq!(Ticket::read(&stolen), Err(TicketError::Altered));
 
-    // No member makes one that outlasts its own removal, or that begins in some years.
+    // A member cannot issue a ticket that outlives its own removal, or that begins in the future.
     let times = Times { begun_ms: NOW_MS + 99 * hour, made_ms: NOW_MS };
     let early = Ticket { times, ..ticket.clone() }.caller(&policy(&b), dc);
     assert_eq!(early, Err(TicketError::Early));
@@ -650,7 +650,7 @@ fn a_ticket_holds_on_every_member_until_something_ends_it() {
     let gone = renewed.caller(&Policy { now_ms: NOW_MS + hour / 2, ..policy(&apart) }, dc);
     assert_eq!(gone, Err(TicketError::SignerGone("pve-1".into())));
 
-    // A session ends for itself, with all of its user, and with the node that signed it.
+    // A session ends when it is revoked, when all of its user's are, or when its signer is removed.
     let ended = Access::of(&a.replica).ending(ticket.session, ticket.times.ends_ms(), NOW_MS);
     a.write(Subject::Ended.path(), ended.unwrap());
     assert_eq!(caller(&a, NOW_MS), Err(TicketError::Ended));
@@ -700,7 +700,7 @@ fn a_caller_is_told_by_its_name_and_its_door_and_travels_as_it_is() {
     }
 }
 
-/// What a case of the oracle is made of: small numbers stand for ids.
+/// A generated test case for the oracle. Small indices stand for IDs.
 #[derive(Debug, Clone)]
 struct Case {
     /// The groups of each of two users, and of each of four groups.
@@ -731,7 +731,7 @@ enum To {
 const ROLES: [BuiltIn; 4] =
     [BuiltIn::Administrator, BuiltIn::Auditor, BuiltIn::SettingsEditor, BuiltIn::Inviter];
 
-/// The places, by their paths; `SELF` stands for the id of the node.
+/// The paths to grant on. `SELF` stands for the node's ID.
 const PLACES: [&str; 7] = [
     "/",
     "/settings",
@@ -769,7 +769,7 @@ fn case() -> impl Strategy<Value = Case> {
         .prop_map(|(users, groups, grants, scopes)| Case { users, groups, grants, scopes })
 }
 
-/// The resources that the oracle is asked about, with their paths.
+/// The resources to check, with their paths.
 const ASKED: [(Resource<'static>, &str); 9] = [
     (Resource::Root, "/"),
     (Resource::Setting("storage/nas1"), "/settings/storage/nas1"),
@@ -783,7 +783,7 @@ const ASKED: [(Resource<'static>, &str); 9] = [
 ];
 
 impl Case {
-    /// Whether somebody has a verb on a path: all rules spelt out, one after the other.
+    /// Reference implementation: whether `who` has `verb` on `path`, with every rule spelled out.
     fn allows(&self, who: Asks, verb: Verb, path: &str) -> bool {
         let whose = path.strip_prefix("/access/users/").map(|user| user.parse::<usize>().unwrap());
         let is_own = whose.is_some() && whose == who.user();
@@ -955,7 +955,7 @@ fn side(seed: u8) -> Side {
     side_of(seed, 1)
 }
 
-/// A node of the Data Center that another one founded.
+/// Returns a node of the cluster that node `founder` created.
 fn side_of(seed: u8, founder: u8) -> Side {
     let key = Keypair::from_seed([seed; 32]);
     let founder = Keypair::from_seed([founder; 32]).node_id();
@@ -980,7 +980,7 @@ impl Side {
         self.written.extend(written.change);
     }
 
-    /// Gives each side what the other has written.
+    /// Exchanges all changes between the two sides.
     fn meet(&mut self, other: &mut Self) {
         for (from, to) in [(0, 1), (1, 0)] {
             let sides = [&mut *self, &mut *other];

@@ -1,10 +1,10 @@
-//! Tickets: what a browser shows with each request after somebody has signed in.
+//! Session tickets, which a browser sends with each request after sign-in.
 //!
-//! A ticket is signed by the node that gave it, so that every member can check it by the roster, and
-//! no node has to remember it: it outlives a restart of the agent, and costs no write. It ends when it
-//! was not used for [`IDLE_MAX`], and after [`LASTS_MAX`] in any case. It ends at once when the user
-//! signs out everywhere, when its session is ended, and when a node is removed that signed it or began
-//! the session. The ticket of a sign-in link is of a user of one host, and holds there alone.
+//! A ticket is signed by the issuing node, so any member can verify it against the roster without
+//! storing it: it survives an agent restart and costs no write. It expires after [`IDLE_MAX`]
+//! without use, and after [`LASTS_MAX`] at the latest. It becomes invalid immediately if the user
+//! signs out everywhere, the session is revoked, or a node that signed it or began the session is
+//! removed. The ticket of a login link belongs to a local user and is valid on that host only.
 
 use std::time::Duration;
 
@@ -18,66 +18,65 @@ use super::account::Account;
 use super::caller::{Caller, Process, Proof, User};
 use super::policy::Policy;
 
-/// How long a session lasts without being used. NIST SP 800-63B-4, section 2.2.3, asks for no more
-/// than an hour.
+/// Session idle timeout. NIST SP 800-63B-4, section 2.2.3, recommends at most one hour.
 pub const IDLE_MAX: Duration = Duration::from_secs(3600);
 
 /// The cookie that holds a ticket. Its prefix makes browsers send it to this host alone, and only over
 /// HTTPS (RFC 6265bis, section 4.1.3.2).
 pub const COOKIE_NAME: &str = "__Host-peerage";
 
-/// How long a session lasts at most. NIST SP 800-63B-4, section 2.2.3, asks for no more than a day.
+/// Maximum session lifetime. NIST SP 800-63B-4, section 2.2.3, recommends at most one day.
 pub const LASTS_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// How long a ticket is used before a new one takes its place.
+/// Age at which a ticket is renewed.
 const RENEWED_AFTER: Duration = Duration::from_secs(300);
 
-/// How long a ticket may be, in bytes.
+/// Maximum ticket length, in bytes.
 const TICKET_BYTES_MAX: usize = 2048;
 
-/// The number of no group, which Linux gives to none. A ticket keeps no groups, since its user may be
-/// taken out of them: the host tells them at each request.
+/// A group ID that Linux never assigns. Tickets store no groups, because membership may change; it
+/// is looked up on the host for each request.
 const NO_GROUP: u32 = u32::MAX;
 
-/// How far the clocks of two members may differ for a ticket that seems to come from the future.
+/// Clock skew tolerated for a ticket dated in the future.
 const SKEW_MAX: Duration = Duration::from_secs(120);
 
-/// Why a ticket does not hold. The text is for whoever shows it.
+/// Why a ticket is invalid. The message is shown to the user who presented it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TicketError {
-    /// It is no ticket, or was altered.
+    /// The ticket is malformed or was altered.
     #[error("you are not signed in: the ticket of your session is not whole")]
     Altered,
-    /// It begins later than this node's clock shows.
+    /// The ticket is dated in this node's future.
     #[error(
         "this node's clock is more than two minutes behind that of the node which signed your ticket: \
          `peerage status` tells more"
     )]
     Early,
-    /// It was not used for long.
+    /// The idle timeout has passed.
     #[error("you were signed out, since you did nothing for an hour")]
     Idle,
-    /// It has reached its end.
+    /// The maximum session lifetime has passed.
     #[error("you were signed out: a session lasts a day at most")]
     Over,
-    /// Its session was ended.
+    /// The session was revoked.
     #[error("this session was ended")]
     Ended,
-    /// Its node does not remember it.
+    /// The node no longer knows the session, because its agent restarted.
     #[error(
         "you were signed out, since the agent was started anew: `peerage ui` on the host makes another \
          link"
     )]
     Forgotten,
-    /// It is of a user of another host.
+    /// The ticket belongs to a local user of another host.
     #[error(
         "you are not signed in here: this session is of a user of the host {0}, and holds there alone"
     )]
     OtherHost(String),
-    /// The node that signed it is no member.
+    /// The signing node is no longer a member.
     #[error("you were signed out: the node {0}, on which you signed in, is no member any more")]
     SignerGone(String),
-    /// It is of another Data Center, or of a time when the node was in one.
+    /// The ticket is for another cluster, or for one that this node has left.
     #[error("you were signed out: this session is of another Data Center")]
     Elsewhere,
     /// Its user was removed, disabled, or has expired.
@@ -85,69 +84,69 @@ pub enum TicketError {
     NoAccount(String),
 }
 
-/// When a session began, and when its ticket was made, in milliseconds since 1970. Both tell when it ends.
+/// The start of a session and the issue time of its ticket, in milliseconds since the Unix epoch.
+/// Together they determine the expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Times {
-    /// When somebody signed in.
+    /// The sign-in time.
     #[serde(rename = "b")]
     pub begun_ms: u64,
-    /// When this ticket was made.
+    /// When this ticket was issued.
     #[serde(rename = "m")]
     pub made_ms: u64,
 }
 
 impl Times {
-    /// When the session ends in any case.
+    /// Returns the time at which the session expires regardless of activity.
     pub fn ends_ms(&self) -> u64 {
         self.begun_ms.saturating_add(LASTS_MAX.as_millis() as u64)
     }
 
-    /// When the ticket ends if it is not renewed.
+    /// Returns the time at which the ticket expires unless renewed.
     pub fn idle_ms(&self) -> u64 {
         self.made_ms.saturating_add(IDLE_MAX.as_millis() as u64).min(self.ends_ms())
     }
 }
 
-/// Whose session it is.
+/// The owner of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Bearer {
-    /// A user of the Data Center.
+    /// A cluster user.
     #[serde(rename = "u")]
     User {
         /// The user.
         id: UserId,
-        /// The user's [`Account::generation`] when it signed in.
+        /// The user's [`Account::generation`] at sign-in.
         #[serde(rename = "g")]
         generation: String,
     },
-    /// A user of the host that signed the ticket, who asked for a sign-in link there. The ticket holds
-    /// there alone.
+    /// A local user who requested a login link on the signing host. Valid on that host only.
     #[serde(rename = "l")]
     Local {
-        /// The user's number.
+        /// The user ID.
         uid: u32,
-        /// Its name.
+        /// The user name.
         #[serde(rename = "n")]
         name: Option<String>,
     },
 }
 
-/// A ticket.
+/// A session ticket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ticket {
     /// The node that signed it.
     #[serde(rename = "s")]
     pub signer: NodeId,
-    /// The node on which somebody signed in, which has signed the first ticket of the session.
+    /// The node on which the user signed in, which signed the session's first ticket.
     #[serde(rename = "f")]
     pub first_signer: NodeId,
-    /// The Data Center that the node was in; `None` of a standalone node.
+    /// The signer's cluster, or `None` if it was standalone.
     #[serde(rename = "d")]
     pub datacenter: Option<DataCenterId>,
     /// The session. It stays the same when the ticket is renewed.
     #[serde(rename = "i")]
     pub session: SessionId,
-    /// Whose session it is.
+    /// The owner of the session.
     #[serde(rename = "w")]
     pub bearer: Bearer,
     /// When the session began, and when this ticket was made.
@@ -156,7 +155,7 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// The ticket of a session that begins now.
+    /// Creates the ticket of a session that begins now.
     pub fn new(
         signer: NodeId,
         datacenter: Option<DataCenterId>,
@@ -168,7 +167,7 @@ impl Ticket {
         Self { signer, first_signer: signer, datacenter, session, bearer, times }
     }
 
-    /// Signs it: the text that a browser shows. `key` is that of the signer.
+    /// Signs the ticket with the signer's `key` and returns the cookie value.
     pub fn signed(&self, key: &Keypair) -> String {
         let mut bytes = codec::encode(self);
         let signature = key.sign(Domain::Ticket, &bytes);
@@ -176,8 +175,8 @@ impl Ticket {
         BASE64URL_NOPAD.encode(&bytes)
     }
 
-    /// Reads a ticket that the node which it names has signed. Whether that node is a member is
-    /// [`caller`](Self::caller)'s to say.
+    /// Parses a ticket and verifies its signature. [`caller`](Self::caller) checks that the signer
+    /// is a member.
     ///
     /// # Errors
     /// [`TicketError::Altered`].
@@ -194,7 +193,7 @@ impl Ticket {
         verified.map(|()| ticket).map_err(|_| TicketError::Altered)
     }
 
-    /// Who shows this ticket, where it holds on this node, which is in this Data Center.
+    /// Validates the ticket on this node, whose cluster is `datacenter`, and returns the caller.
     ///
     /// # Errors
     /// [`TicketError`].
@@ -214,7 +213,8 @@ impl Ticket {
         if now_ms >= self.times.idle_ms() {
             return Err(TicketError::Idle);
         }
-        // Who signs in on a standalone node to found or join with it stays signed in.
+        // A user who signs in on a standalone node stays signed in after creating or joining a
+        // cluster.
         let is_here = match self.datacenter {
             None => is_ours,
             here => here == datacenter,
@@ -257,8 +257,7 @@ impl Ticket {
         }
     }
 
-    /// The ticket that takes the place of this one, which was used just now; `None` where this one is
-    /// new enough.
+    /// Returns a renewed ticket, or `None` if this one is still fresh.
     pub fn renewed(
         &self,
         me: NodeId,
@@ -277,10 +276,10 @@ impl Ticket {
 }
 
 impl Account {
-    /// Checks that this user may sign in, or be signed in, at this time.
+    /// Checks that the user may sign in, or stay signed in, at `now_ms`.
     ///
     /// # Errors
-    /// Why not, in words.
+    /// A message if the user is disabled or has expired.
     pub fn check(&self, now_ms: u64) -> Result<(), String> {
         let name = &self.name.shown;
         if self.disabled {

@@ -1,4 +1,4 @@
-//! API tokens: their text, what is kept of them, and what they are cut down to.
+//! API tokens: their string format, stored record and scopes.
 
 use std::fmt;
 
@@ -13,20 +13,19 @@ use super::place::Place;
 use super::record::{Record, Touch, field};
 use super::role::RoleRef;
 
-/// What the text of a token begins with, so that people and scanners of secrets recognise it.
+/// Prefix of every token, so that people and secret scanners recognise it.
 pub const TOKEN_PREFIX: &str = "peerage_";
 
-/// How many bytes of a token are secret.
+/// Length of a token's secret, in bytes.
 const SECRET_LEN: usize = 24;
 
-/// How many bytes at the end of a token check the others, so that a misspelt token is told apart
-/// from a wrong one.
+/// Checksum length, in bytes. The checksum distinguishes a mistyped token from a wrong one.
 const SUM_LEN: usize = 4;
 
-/// How many scopes a token may have.
+/// Maximum number of scopes per token.
 pub const SCOPES_MAX: usize = 16;
 
-/// How often the last use of a token is recorded, in milliseconds: an hour.
+/// Granularity with which a token's last use is recorded, in milliseconds (one hour).
 pub const USE_TOLD_EVERY_MS: u64 = 3_600_000;
 
 /// The fields of the record.
@@ -35,13 +34,13 @@ pub(super) const TOKEN: &str = "token";
 const REVOKED: &str = "revoked";
 const USED: &str = "used_ms";
 
-/// Why a text is no token.
+/// Why a string is not a valid token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// It does not begin as one.
+    /// The prefix is missing.
     #[error("this is no token of peerage: it begins with {TOKEN_PREFIX}")]
     Foreign,
-    /// A letter is missing or wrong.
+    /// A character is missing or wrong.
     #[error("the token was not copied whole: its last letters do not fit the others")]
     Altered,
 }
@@ -49,25 +48,25 @@ pub enum TokenError {
 /// An API token, with its secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ApiToken {
-    /// Its id.
+    /// The token ID.
     pub id: TokenId,
     secret: [u8; SECRET_LEN],
 }
 
 impl ApiToken {
-    /// A token of these bytes, which the caller draws at random.
+    /// Creates a token from a random ID and secret.
     pub fn new(id: TokenId, secret: [u8; SECRET_LEN]) -> Self {
         Self { id, secret }
     }
 
-    /// The text that a program sends.
+    /// Returns the string that a client sends.
     pub fn text(&self) -> String {
         let mut bytes = [self.id.as_bytes().as_slice(), &self.secret].concat();
         bytes.extend(&Sha256::digest(&bytes)[..SUM_LEN]);
         format!("{TOKEN_PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
     }
 
-    /// Reads a token.
+    /// Parses a token and verifies its checksum.
     ///
     /// # Errors
     /// [`TokenError`].
@@ -83,34 +82,34 @@ impl ApiToken {
         }
     }
 
-    /// What is kept of the secret: 192 random bits need no slow hash.
+    /// Returns the hash that is stored in place of the secret. 192 random bits need no slow hash.
     pub fn hash(&self) -> String {
         HEXLOWER.encode(&Sha256::digest(self.secret))
     }
 }
 
-/// Without the secret.
+/// Omits the secret.
 impl fmt::Debug for ApiToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ApiToken({}, ..)", self.id.short())
     }
 }
 
-/// What a token may be used for, of all that its user may do.
+/// The subset of its user's rights that a token may use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scope {
-    /// All that only looks, except at secrets.
+    /// Read-only access, excluding secrets.
     Read,
-    /// All that its user may do, but for invitations and changes of who may do what.
+    /// All of the user's rights, except inviting nodes and managing permissions.
     All,
-    /// The verbs of a role on a place and below it.
+    /// The verbs of a role, on a path and below it.
     Role(RoleRef, Place),
     /// Reading settings with their secrets.
     Secrets,
 }
 
 impl Scope {
-    /// Reads a scope as it is kept, with ids.
+    /// Parses the stored form, with IDs.
     fn read(text: &str) -> Option<Self> {
         match text {
             "read" => Some(Self::Read),
@@ -135,24 +134,24 @@ impl fmt::Display for Scope {
     }
 }
 
-/// What is kept of an API token.
+/// The stored record of an API token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Token {
-    /// Its id.
+    /// The token ID.
     pub id: TokenId,
-    /// The name by which its user knows it.
+    /// The token name.
     pub name: Name,
-    /// Whose rights it has.
+    /// The user whose rights the token has.
     pub user: UserId,
     /// The hash of its secret.
     pub hash: String,
-    /// What it may be used for: each of these. None where only a newer version can read them.
+    /// The scopes, which add up. Those that only a newer version can parse are omitted.
     pub scopes: Vec<Scope>,
-    /// When it was made, in milliseconds since 1970.
+    /// Creation time, in milliseconds since the Unix epoch.
     pub made_ms: u64,
-    /// When it ends, in milliseconds since 1970.
+    /// Expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: Option<u64>,
-    /// When it was used last, to the hour, in milliseconds since 1970.
+    /// Time of last use, rounded down to the hour, in milliseconds since the Unix epoch.
     pub used_ms: Option<u64>,
     /// Whether it was revoked.
     pub revoked: bool,
@@ -171,24 +170,24 @@ impl Token {
             hash: text("hash")?.to_owned(),
             scopes: scopes.filter_map(|scope| Scope::read(scope.as_str()?)).collect(),
             made_ms: number("at_ms").unwrap_or(0),
-            // An end that this version cannot read is over.
+            // Fail closed: an unreadable expiry counts as expired.
             expires_ms: said.get("expires_ms").map(|at| at.as_u64().unwrap_or(0)),
             used_ms: record.latest(USED),
             revoked: record.maybe(REVOKED),
         })
     }
 
-    /// Whether it can be used at this time.
+    /// Whether the token is valid at `now_ms`.
     pub fn holds_at(&self, now_ms: u64) -> bool {
         !self.revoked && self.expires_ms.is_none_or(|expires| now_ms < expires)
     }
 
-    /// Whether its use at this time is to be recorded: the last one was long ago.
+    /// Whether a use at `now_ms` should be recorded, because the last recorded one is old enough.
     pub fn use_is_news(&self, now_ms: u64) -> bool {
         self.used_ms.is_none_or(|used| now_ms >= used.saturating_add(USE_TOLD_EVERY_MS))
     }
 
-    /// The edit that makes a token: for [`Subject::Token`](super::Subject::Token).
+    /// Returns the edit that creates a token, for [`Subject::Token`](super::Subject::Token).
     pub fn making(
         name: &str,
         user: UserId,
@@ -207,13 +206,13 @@ impl Token {
         Edit { set: [(field(NAME), json!(name)), (field(TOKEN), said)].into(), ..Edit::default() }
     }
 
-    /// The edit that records a use at this time.
+    /// Returns the edit that records a use at `now_ms`.
     pub fn using(now_ms: u64) -> Edit {
         let hour = now_ms - now_ms % USE_TOLD_EVERY_MS;
         Edit { set: [(field(USED), json!(hour))].into(), ..Edit::default() }
     }
 
-    /// The edit that ends it.
+    /// Returns the edit that revokes a token.
     pub fn revoking(touch: &Touch) -> Edit {
         Edit { set: [(field(REVOKED), touch.value())].into(), ..Edit::default() }
     }

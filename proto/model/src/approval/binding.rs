@@ -20,7 +20,7 @@ const TEMPLATES: &str = "templates";
 /// rebuilt from history.
 const LEGACY_STATES_MAX: usize = 32;
 
-/// A secret that the destination fields of a document direct.
+/// A secret that is sent to wherever the destination fields of a document point.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Secret {
@@ -57,7 +57,7 @@ impl fmt::Display for Secret {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Binding(pub(super) String);
 
-/// A document of a section that has destination fields.
+/// A document whose secrets need approval: its section has destination fields.
 pub(super) struct Guarded<'r> {
     path: &'r Path,
     section: &'static Section,
@@ -70,7 +70,7 @@ pub(super) struct Guarded<'r> {
 }
 
 impl<'r> Guarded<'r> {
-    /// Returns `None` if no field of the document can direct a secret.
+    /// Returns `None` if the document has no destination fields.
     pub(super) fn of(replica: &'r Replica, path: &'r Path) -> Option<Self> {
         let (section, destination) = destination_of(path)?;
         let (mut imported, mut imports) = (BTreeMap::new(), Vec::new());
@@ -97,8 +97,8 @@ impl<'r> Guarded<'r> {
         self.is_destination(field) || self.section.rule(field).is_some_and(|rule| rule.secret)
     }
 
-    /// Returns the kept changes that touch a bound field, oldest first. Those that decide what a
-    /// field shows are always kept.
+    /// Returns the retained changes that touch a bound field, oldest first. Those that determine a
+    /// field's current value are always retained.
     pub(super) fn changes(&self) -> impl Iterator<Item = &'r SignedChange> {
         let history = self.document.into_iter().flat_map(Document::history);
         history

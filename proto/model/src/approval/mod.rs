@@ -63,7 +63,7 @@ pub struct Pending {
     pub secrets: Vec<Secret>,
     /// The values of the destination fields that are in force.
     pub destination: BTreeMap<Field, Value>,
-    /// What the record lists after an approval.
+    /// The bindings that the record lists after an approval.
     bindings: BTreeSet<Binding>,
 }
 
@@ -148,7 +148,8 @@ fn fields_in_force(path: &Path, document: &Document) -> Fields {
     in_force(path, document).unwrap_or_else(|| stored().collect())
 }
 
-/// Returns `None` for a path that leaves no room for the prefix. No section has such documents.
+/// Returns the path of a document's approval record, or `None` if it would be too long. No section
+/// has such documents.
 fn record_path(path: &Path) -> Option<Path> {
     format!("{ROOT}{path}").parse().ok()
 }

@@ -11,7 +11,7 @@ use super::*;
 
 const TARGET: &str = "metrics/influx";
 
-/// Who writes, and with which checks.
+/// The writer, which determines the checks that are applied.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum User {
     Admin,
@@ -22,7 +22,7 @@ enum User {
     Legacy,
 }
 
-/// Two replicas that exchange changes only when told to.
+/// Two replicas that sync only on request.
 struct Pair {
     replicas: [Replica; 2],
     unsent: [Vec<SignedChange>; 2],
@@ -35,7 +35,7 @@ fn path() -> Path {
     TARGET.parse().unwrap()
 }
 
-/// Returns a value that counts as encrypted. Its text tells whose secret it is.
+/// Returns a value that counts as encrypted. `text` identifies the secret's owner.
 fn sealed(text: &str) -> Value {
     json!({ "$sealed": format!("{}.{text}", "0".repeat(32)) })
 }

@@ -10,7 +10,7 @@ use super::Fields;
 #[derive(Default)]
 pub(super) struct Timeline<'d> {
     now: Fields,
-    /// The fields after all trials.
+    /// The fields after all trials have expired.
     lasting: Fields,
     trials: BTreeMap<Field, Trial<'d>>,
 }
@@ -64,7 +64,7 @@ impl<'d> Timeline<'d> {
         std::iter::once(self.now.clone()).chain(later)
     }
 
-    /// Returns the fields whose lasting values are hidden by the trial of another user.
+    /// Returns the fields whose permanent values are hidden by another user's trial.
     pub(super) fn tried_by_others(&self, author: &str) -> impl Iterator<Item = &Field> {
         self.trials.iter().filter(move |(_, trial)| trial.author != author).map(|(field, _)| field)
     }

@@ -9,12 +9,12 @@ use super::timeline::Timeline;
 use super::{approved, listed, listing, record, record_path};
 use crate::certs::{CERTS, Slot, imported_key};
 
-/// The user who asks for a write.
+/// The user who requests a write.
 #[derive(Clone, Copy)]
 pub struct Author<'a> {
-    /// The name that history shows.
+    /// The name shown in the history.
     pub name: &'a str,
-    /// Tells whether the user may read the secrets of a document.
+    /// Returns whether the user may read the secrets of a document.
     pub can_read_secrets: &'a dyn Fn(&str) -> bool,
     /// The secret fields whose plaintext the user gave with this write.
     pub supplied: &'a BTreeSet<(Path, Field)>,
@@ -94,7 +94,7 @@ fn record_edit(
     timeline.apply(edit, author.name);
     guarded.imported.extend(import.cloned());
 
-    // The author approves what the document shows, not what another user's trial hides.
+    // The author approves the visible values, not those hidden by another user's trial.
     let is_hidden = timeline.tried_by_others(author.name).any(|it| guarded.is_bound(it.as_str()));
     let mut after = BTreeSet::new();
     for (nth, fields) in timeline.states().enumerate() {

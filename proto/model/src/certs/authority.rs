@@ -1,7 +1,7 @@
-//! The Data Center's own CA.
+//! The cluster's internal CA.
 //!
-//! A rotation makes a second root, which the first one signs as well. Nodes send that cross certificate with their
-//! leaves, so clients that trust either root accept them until the rotation is finished.
+//! A rotation creates a second root, cross-signed by the first. Nodes send the cross certificate
+//! with their leaves, so clients that trust either root accept them until the rotation is finished.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,31 +22,34 @@ const PRIVATE_NETWORKS: [&str; 7] = [
     "::1/128",
 ];
 
-/// How many names and addresses of members a root lists. Clients bound the work that they spend on constraints.
+/// Maximum number of member names and addresses in a root's name constraints, because clients limit
+/// the work that they spend on constraints.
 const HOSTS_MAX: usize = 256;
 
-/// The document `ca`. Keys are as they are stored: sealed.
+/// The `ca` document. Its keys remain sealed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Authority {
     /// The root, in PEM.
     pub certificate: String,
-    /// Its key.
+    /// The root's private key.
     pub key: Value,
     /// The new root, during a rotation.
     pub next_certificate: Option<String>,
-    /// Its key.
+    /// The new root's private key.
     pub next_key: Option<Value>,
     /// The new root, signed by the old one.
     pub cross_certificate: Option<String>,
-    /// The domains and networks that the root may sign for (RFC 5280, section 4.2.1.10); empty for all.
+    /// Name constraints: the domains and networks that the root may sign for (RFC 5280, section
+    /// 4.2.1.10). Empty if unconstrained.
     pub permitted: Vec<String>,
-    /// Those of the new root.
+    /// The name constraints of the new root.
     pub next_permitted: Vec<String>,
 }
 
 impl Authority {
-    /// What a new root may sign for: what is wished, what is private, and the names and addresses of the members.
+    /// Returns the name constraints for a new root: the requested ones, private domains and
+    /// networks, and the members' names and addresses.
     pub fn constraints(wished: &[String], roster: &Roster) -> Vec<String> {
         let subtree = |text: &str| match text.parse::<IpAddr>() {
             Ok(ip) => format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }),
@@ -67,22 +70,24 @@ impl Authority {
         Vec::from_iter(own.chain(given.permitted.iter().cloned()).collect::<BTreeSet<_>>())
     }
 
-    /// The roots that clients should trust, in PEM.
+    /// Returns the roots that clients should trust, in PEM.
     pub fn roots(&self) -> String {
         format!("{}{}", self.certificate, self.next_certificate.as_deref().unwrap_or_default())
     }
 
-    /// Changes when a rotation begins or ends, since leaves need another chain then.
+    /// Returns a value that changes when a rotation begins or ends, because leaves then need a new
+    /// chain.
     pub fn generation(&self) -> u64 {
         super::digest(&(&self.certificate, &self.next_certificate))
     }
 
-    /// Whether a text is an IP address in one of the [`PRIVATE_NETWORKS`].
+    /// Whether `host` is an IP address in one of the [`PRIVATE_NETWORKS`].
     pub(super) fn is_private(host: &str) -> bool {
         host.parse().is_ok_and(|ip| PRIVATE_NETWORKS.iter().any(|net| is_in(ip, net) == Some(true)))
     }
 
-    /// Whether it may sign for a DNS name or an IP address. During a rotation both roots must permit it.
+    /// Whether the CA may sign for a DNS name or IP address. During a rotation both roots must
+    /// permit it.
     pub fn permits(&self, name: &str) -> bool {
         let covers = |subtree: &String| match name.parse() {
             Ok(ip) => is_in(ip, subtree).unwrap_or(false),

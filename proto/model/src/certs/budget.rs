@@ -1,6 +1,8 @@
-//! One budget for the fleet: the CA's rate limits, replayed from what the records say was spent.
+//! Cluster-wide accounting of a CA's rate limits, replayed from the usage in the certificate
+//! records.
 //!
-//! The figures are those of Let's Encrypt (<https://letsencrypt.org/docs/rate-limits/>), which uses token buckets.
+//! The numbers are those of Let's Encrypt (<https://letsencrypt.org/docs/rate-limits/>), which uses
+//! token buckets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
@@ -10,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{DAY_MS, HOUR_MS, MINUTE_MS, SECOND_MS, digest};
 
-/// Second labels below which countries register domains, as in `co.uk`.
+/// Second-level labels under which country-code domains are registered, as in `co.uk`.
 const REGISTRIES: [&str; 10] = ["ac", "co", "com", "edu", "go", "gov", "ne", "net", "or", "org"];
 
 /// A rate limit.
@@ -25,12 +27,12 @@ pub enum Limit {
     Domain,
     /// Certificates with exactly the same names.
     Set,
-    /// Failed validations of a name. This limit is our own, below the CA's five.
+    /// Failed validations of a name. This limit is set by peerage, below the CA's limit of five.
     Failures,
 }
 
 impl Limit {
-    /// How many are allowed at once, and after how many milliseconds one more is.
+    /// Returns the bucket size and the refill interval per token, in milliseconds.
     pub const fn bucket(self) -> (u64, u64) {
         match self {
             Self::Orders => (300, 36 * SECOND_MS),
@@ -40,7 +42,7 @@ impl Limit {
         }
     }
 
-    /// What it allows, in words.
+    /// Describes the limit.
     pub const fn words(self) -> &'static str {
         match self {
             Self::Orders => "300 orders of an account in 3 hours",
@@ -51,23 +53,24 @@ impl Limit {
     }
 }
 
-/// One token that was taken.
+/// One token taken from a rate limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spent {
     /// The hash of the CA's directory.
     pub ca: u64,
     /// The limit.
     pub limit: Limit,
-    /// What the limit counts by: an account, a domain, a set of names or a name.
+    /// The bucket key: an account, a domain, a set of names or a name.
     pub subject: String,
-    /// When, in milliseconds since 1970.
+    /// The time, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// How much it counts, in percent.
+    /// The cost, in percent of one token.
     pub weight: u64,
 }
 
 impl Spent {
-    /// Whether it may still matter. A long queue keeps the bucket of a domain empty for months.
+    /// Whether this usage can still affect a bucket. A long queue keeps a domain's bucket empty for
+    /// months.
     pub(super) fn matters(&self, now_ms: u64) -> bool {
         let kept = match self.limit {
             Limit::Failures => HOUR_MS,
@@ -79,15 +82,15 @@ impl Spent {
     }
 }
 
-/// A bucket: a limit, and what it counts by.
+/// Identifies a token bucket: a limit and its key.
 pub type Bucket = (Limit, String);
 
-/// What is left at one CA.
+/// The remaining rate-limit budget at one CA.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     /// When each bucket is full again.
     full_ms: BTreeMap<Bucket, u64>,
-    /// When each name failed, the oldest first.
+    /// The validation failure times of each name, oldest first.
     failures: BTreeMap<String, Vec<u64>>,
 }
 
@@ -111,7 +114,7 @@ impl Budget {
         *full = at_ms.max(*full).saturating_add(cost);
     }
 
-    /// When the last of so many tokens can be taken.
+    /// Returns the time at which `count` tokens are available.
     pub(super) fn free_ms(&self, bucket: &Bucket, count: u64, now_ms: u64) -> u64 {
         let (size, refill_ms) = bucket.0.bucket();
         if bucket.0 == Limit::Failures {
@@ -123,14 +126,14 @@ impl Budget {
         full.saturating_add(count * refill_ms).saturating_sub(size * refill_ms)
     }
 
-    /// How many tokens can be taken now.
+    /// Returns the number of tokens available now.
     pub(super) fn left(&self, bucket: &Bucket, now_ms: u64) -> u64 {
         let counts = 1..=bucket.0.bucket().0;
         counts.take_while(|count| self.free_ms(bucket, *count, now_ms) <= now_ms).count() as u64
     }
 }
 
-/// The buckets that the first certificate with these names takes from.
+/// Returns the buckets that the first certificate for these names is charged to.
 pub(super) fn buckets(account: &str, names: &[String]) -> Vec<Bucket> {
     let domains: BTreeSet<_> = names.iter().map(|name| registered_domain(name)).collect();
     let set = match names {
@@ -141,7 +144,8 @@ pub(super) fn buckets(account: &str, names: &[String]) -> Vec<Bucket> {
     [(Limit::Orders, account.to_owned()), (Limit::Set, set)].into_iter().chain(domains).collect()
 }
 
-/// The domain that was bought. Without the Public Suffix List it may count several domains as one, which is safe.
+/// Approximates the registered domain. Without the Public Suffix List it may merge several domains,
+/// which errs on the safe side.
 fn registered_domain(name: &str) -> String {
     let labels: Vec<&str> = name.split('.').collect();
     let count = match (name.parse(), labels.as_slice()) {

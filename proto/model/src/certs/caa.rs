@@ -1,4 +1,5 @@
-//! Whether CAA records let a CA issue (RFC 8659), for this account and by this challenge (RFC 8657).
+//! Checks whether CAA records (RFC 8659) allow a CA to issue for this account and challenge type
+//! (RFC 8657).
 
 use super::challenge::Claim;
 
@@ -9,20 +10,20 @@ const KNOWN_TAGS: [&str; 7] =
 /// A CAA record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caa {
-    /// Whether a CA must understand the tag.
+    /// The issuer-critical flag: a CA must not issue unless it understands the tag.
     pub is_critical: bool,
-    /// Such as `issue`.
+    /// The property tag, such as `issue`.
     pub tag: String,
-    /// Such as `letsencrypt.org; validationmethods=dns-01`.
+    /// The property value, such as `letsencrypt.org; validationmethods=dns-01`.
     pub value: String,
 }
 
 impl Caa {
-    /// Judges the records of a name, or those of its nearest parent that has any. `method` is the type of the
-    /// challenge, such as `http-01`.
+    /// Checks the CAA records of a name, or of its nearest parent that has any. `method` is the
+    /// challenge type, such as `http-01`.
     ///
     /// # Errors
-    /// Why the CA will refuse, and what to change.
+    /// A message on why the CA will refuse, and what to change.
     pub fn judge(records: &[Self], name: &str, claim: &Claim, method: &str) -> Result<(), String> {
         let Some(identity) = claim.caa_identities.first() else { return Ok(()) };
         let is_unknown = |record: &Self| !KNOWN_TAGS.iter().any(|tag| record.has(tag));
@@ -52,7 +53,7 @@ impl Caa {
     }
 }
 
-/// Why the parameters of a record that names the CA forbid this order.
+/// Returns why the parameters of a record that names this CA forbid the order, if they do.
 fn objection(parameters: &str, claim: &Claim, method: &str) -> Option<String> {
     let (mut accounts, mut methods) = (Vec::new(), Vec::new());
     for parameter in parameters.split(';').filter(|parameter| !parameter.trim().is_empty()) {
@@ -122,7 +123,7 @@ mod tests {
         Caa::judge(&records, name, &claim, "dns-01").is_ok()
     }
 
-    /// Reads `TAG VALUE`, with `!` in front where it is critical.
+    /// Parses `TAG VALUE`. A leading `!` marks the record as critical.
     fn record(text: &str) -> Caa {
         let (tag, value) = text.trim_start_matches('!').split_once(' ').unwrap();
         Caa { is_critical: text.starts_with('!'), tag: tag.into(), value: value.into() }

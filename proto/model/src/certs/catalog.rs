@@ -1,4 +1,4 @@
-//! All that the replica says of certificates, as one value that follows its commits.
+//! A snapshot of all certificate settings and records in the replica, updated on each commit.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -12,30 +12,31 @@ use super::pause::PAUSES;
 use super::{Account, Authority, DAY_MS, Pauses, Plugin, Record, Shape, Slot, Spec};
 use crate::settings::{in_force, typed};
 
-/// What the paths of accounts begin with.
+/// Path prefix of ACME accounts.
 pub const ACCOUNTS: &str = "acme/accounts/";
 
-/// What the paths of plugins begin with.
+/// Path prefix of challenge plugins.
 pub const PLUGINS: &str = "acme/plugins/";
 
-/// What the paths of certificates begin with.
+/// Path prefix of certificate specs.
 pub const CERTS: &str = "certs/";
 
-/// The path of the Data Center's CA.
+/// Path of the internal CA.
 pub const AUTHORITY: &str = "ca";
 
-/// How long the name of a document may be, in bytes.
+/// Maximum length of a document's name, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 
-/// How long a record that no setting wants is kept at least: as long as the CA's limits count it.
+/// Minimum retention of a record without a spec, in milliseconds: as long as it counts towards the
+/// CA's rate limits.
 const ORPHAN_KEPT_MS: u64 = 7 * DAY_MS;
 
-/// A document of the settings, as a type of the rules.
+/// A parsed settings document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting<T> {
-    /// What it says, or why it cannot be used.
+    /// The parsed value, or why it is invalid.
     pub value: Result<T, String>,
-    /// When it changed last, in milliseconds since 1970.
+    /// Time of the last change, in milliseconds since the Unix epoch.
     pub changed_ms: u64,
     /// The node that changed it.
     pub writer: NodeId,
@@ -43,39 +44,39 @@ pub struct Setting<T> {
 
 type Named<T> = BTreeMap<Arc<str>, Arc<Setting<T>>>;
 
-/// Settings and records of certificates. What a commit leaves alone is shared with the catalog before.
+/// The certificate settings and records. Unchanged entries are shared with the previous catalog.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Catalog {
     /// The accounts, by name.
     pub accounts: Named<Account>,
     /// The plugins, by name.
     pub plugins: Named<Plugin>,
-    /// The certificates that are wanted, by name.
+    /// The certificate specs, by name.
     pub specs: Named<Spec>,
-    /// The Data Center's CA.
+    /// The internal CA.
     pub ca: Option<Arc<Setting<Authority>>>,
     /// The records.
     pub records: BTreeMap<Arc<Slot>, Arc<Record>>,
-    /// The pauses that CAs have asked for, by the name of the account.
+    /// The pauses requested by CAs, by account name.
     pub pauses: BTreeMap<Arc<str>, Arc<Pauses>>,
 }
 
 impl Catalog {
-    /// Whether the catalog reads the document at this path.
+    /// Whether `path` is one of the catalog's documents.
     pub fn reads(path: &Path) -> bool {
         let is_below = |root: &&str| path.as_str().starts_with(root);
         [ACCOUNTS, PLUGINS, CERTS, Path::CERT_RECORDS, PAUSES].iter().any(is_below)
             || path.as_str() == AUTHORITY
     }
 
-    /// Reads it out of a replica.
+    /// Builds the catalog from a replica.
     pub fn of(replica: &Replica) -> Self {
         let roots = [ACCOUNTS, PLUGINS, CERTS, AUTHORITY, Path::CERT_RECORDS, PAUSES].into_iter();
         let paths = roots.flat_map(|root| replica.documents(root)).map(|(path, _)| path);
         Self::default().after(replica, paths)
     }
 
-    /// The catalog after the documents at these paths have changed.
+    /// Returns the catalog updated for changes at these paths.
     #[must_use]
     pub fn after<'p>(&self, replica: &Replica, changed: impl Iterator<Item = &'p Path>) -> Self {
         let mut catalog = self.clone();
@@ -101,47 +102,47 @@ impl Catalog {
         catalog
     }
 
-    /// An account.
+    /// Returns an account.
     ///
     /// # Errors
-    /// It is missing or unfit, in words.
+    /// A message if it is missing or invalid.
     pub fn account(&self, name: &str) -> Result<&Account, String> {
         usable(&self.accounts, "account", name)
     }
 
-    /// A plugin.
+    /// Returns a plugin.
     ///
     /// # Errors
-    /// It is missing or unfit, in words.
+    /// A message if it is missing or invalid.
     pub fn plugin(&self, name: &str) -> Result<&Plugin, String> {
         usable(&self.plugins, "plugin", name)
     }
 
-    /// A certificate that is wanted.
+    /// Returns a certificate spec.
     ///
     /// # Errors
-    /// It is missing or unfit, in words.
+    /// A message if it is missing or invalid.
     pub fn spec(&self, name: &str) -> Result<&Spec, String> {
         usable(&self.specs, "certificate", name)
     }
 
-    /// The Data Center's CA.
+    /// Returns the internal CA.
     ///
     /// # Errors
-    /// It is missing or unfit, in words.
+    /// A message if it is missing or invalid.
     pub fn authority(&self) -> Result<&Authority, String> {
         let ca =
             self.ca.as_ref().ok_or("the Data Center has no CA: `peerage ca init` makes one")?;
         ca.value.as_ref().map_err(|why| format!("the Data Center's CA cannot be used: {why}"))
     }
 
-    /// The record of a slot; an empty one where none was written.
+    /// Returns the record of a slot, or an empty one if none was written.
     pub fn record(&self, slot: &Slot) -> &Record {
         static EMPTY: LazyLock<Record> = LazyLock::new(Record::default);
         self.records.get(slot).map_or(&EMPTY, Arc::as_ref)
     }
 
-    /// The slots whose certificates a node gets.
+    /// Returns the slots whose certificates a node receives.
     pub fn slots_of(&self, node: NodeId, roster: &Roster) -> impl Iterator<Item = Slot> {
         self.specs.iter().filter_map(move |(name, setting)| {
             let spec = setting.value.as_ref().ok()?;
@@ -151,7 +152,7 @@ impl Catalog {
         })
     }
 
-    /// The slots of one name: one for each of its nodes, or the shared one.
+    /// Returns the slots of one spec: one per node, or a single shared one.
     pub fn slots(name: &str, spec: &Spec, roster: &Roster) -> Vec<Slot> {
         let shared = Slot { name: name.to_owned(), node: None };
         match spec.shape {
@@ -160,7 +161,8 @@ impl Catalog {
         }
     }
 
-    /// The records that can go. A valid certificate stays, so that undoing a removal costs no order.
+    /// Returns the records that can be deleted. A valid certificate is kept, so that undoing a
+    /// removal needs no new order.
     pub fn orphans(&self, roster: &Roster, now_ms: u64) -> impl Iterator<Item = &Slot> {
         let orphans = self.records.iter().filter(move |(slot, record)| {
             record.changed_ms.saturating_add(ORPHAN_KEPT_MS) < now_ms

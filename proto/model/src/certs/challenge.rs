@@ -1,4 +1,5 @@
-//! What a CA expects to see for a challenge (RFC 8555, section 8), and what members ask of each other to show it.
+//! ACME challenge responses (RFC 8555, section 8), and the messages by which members ask each other
+//! to serve and check them.
 
 use data_encoding::BASE64URL_NOPAD;
 use peerage_cluster::wire::{StreamKind, cut};
@@ -11,19 +12,19 @@ use super::{Challenge, Finding};
 #[cfg(test)]
 mod tests;
 
-/// The path below which a CA asks for http-01.
+/// The URL path prefix of http-01 challenges.
 pub const WELL_KNOWN: &str = "/.well-known/acme-challenge/";
 
-/// How many findings a pre-flight reports.
+/// Maximum number of findings in a pre-flight check.
 pub const FINDINGS_MAX: usize = 64;
 
-/// How many names, challenges or tokens a question holds.
+/// Maximum number of names, challenges or tokens in a request.
 pub const NAMES_MAX: usize = 128;
 
-/// How long a name or a token may be. A token is also the name of a file.
+/// Maximum length of a name or token, in bytes. A token is also used as a file name.
 const WORD_BYTES_MAX: usize = 255;
 
-/// The names that an account wants to prove, and the plugin that proves them.
+/// The names that an account wants to validate, and the plugin to use.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     /// The name of the plugin.
@@ -32,13 +33,13 @@ pub struct Claim {
     pub names: Vec<String>,
     /// The thumbprint of the account key (RFC 7638), in base64url.
     pub thumbprint: String,
-    /// The account, as a CAA record names it.
+    /// The account URL, as used in CAA records.
     pub account_url: String,
-    /// The CA, as a CAA record names it. CAA is not judged where this is empty.
+    /// The CA's identities, as used in CAA records. If empty, CAA is not checked.
     pub caa_identities: Vec<String>,
 }
 
-/// Whether a text is base64url and bounded, so that it is safe in a path and in an answer.
+/// Whether `text` is base64url of bounded length, and thus safe in a path or response.
 pub fn is_token(text: &str) -> bool {
     is_word(text, b"-_")
 }
@@ -52,23 +53,23 @@ fn is_word(text: &str, signs: &[u8]) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || signs.contains(&byte))
 }
 
-/// The answer to http-01.
+/// Returns the http-01 response body.
 pub fn key_authorization(token: &str, thumbprint: &str) -> String {
     format!("{token}.{thumbprint}")
 }
 
-/// The value of the TXT record for dns-01.
+/// Returns the value of the dns-01 TXT record.
 pub fn txt_value(token: &str, thumbprint: &str) -> String {
     BASE64URL_NOPAD.encode(&Sha256::digest(key_authorization(token, thumbprint)))
 }
 
-/// What the node that orders asks of a member, on a stream of kind [`StreamKind::Challenge`].
+/// A request from the ordering node to a member, on a [`StreamKind::Challenge`] stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Question {
-    /// Answer http-01 for these hosts. This begins a lease, or renews it.
+    /// Serve http-01 for these hosts. Begins or renews a lease.
     Lease {
-        /// Tells the leases of the asker apart.
+        /// Distinguishes the requester's leases.
         id: u64,
         /// The name of the plugin.
         plugin: String,
@@ -79,7 +80,7 @@ pub enum Question {
         /// The files to write into a webroot.
         tokens: Vec<String>,
     },
-    /// Remove these files from a webroot, whoever asked for them.
+    /// Remove these files from a webroot, regardless of who requested them.
     Withdraw {
         /// The name of the plugin.
         plugin: String,
@@ -88,25 +89,25 @@ pub enum Question {
     },
     /// End the lease with this id.
     Close(u64),
-    /// Look for these challenges as a CA would.
+    /// Check these challenges as a CA would.
     Check {
-        /// Who wants to prove them.
+        /// The account, plugin and names to validate.
         claim: Claim,
-        /// What to look for.
+        /// The challenges to check.
         challenges: Vec<Challenge>,
     },
 }
 
 impl Question {
-    /// The binary form.
+    /// Encodes the request.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads the binary form.
+    /// Decodes a request.
     ///
     /// # Errors
-    /// [`DecodeError`], also for a name or a token that is none.
+    /// [`DecodeError`] if the input is malformed or has an invalid name or token.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let question: Self = codec::decode(bytes, StreamKind::Challenge.frame_bytes_max())?;
         let malformed = || DecodeError::Malformed("a name or a token is out of bounds".into());
@@ -136,33 +137,34 @@ impl Question {
     }
 }
 
-/// What a member answers to a [`Question`].
+/// A member's response to a [`Question`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Reply {
-    /// It did what was asked.
+    /// The request succeeded.
     Done,
-    /// It did not, and why.
+    /// The request was refused, with the reason.
     Refused(String),
-    /// What it saw in a check.
+    /// The results of a check.
     Seen(Vec<Sighting>),
 }
 
 impl Reply {
-    /// The binary form.
+    /// Encodes the reply.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads the binary form, and makes it [`bounded`](Self::bounded).
+    /// Decodes a reply and applies [`bounded`](Self::bounded).
     ///
     /// # Errors
-    /// [`DecodeError`], for bytes of any content.
+    /// [`DecodeError`] if the input is malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, StreamKind::Challenge.frame_bytes_max()).map(Self::bounded)
     }
 
-    /// The reply with short texts of one line, and at most [`FINDINGS_MAX`] sightings, faults first.
+    /// Truncates strings to one short line, and keeps at most [`FINDINGS_MAX`] results, failures
+    /// first.
     pub fn bounded(mut self) -> Self {
         let bound = |text: &mut String| *text = cut(text).replace(char::is_control, " ");
         match &mut self {
@@ -180,23 +182,24 @@ impl Reply {
     }
 }
 
-/// A [`Finding`] as a node reports it. The asker adds which node that was.
+/// A [`Finding`] as reported by a node. The requester adds the node's name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sighting {
-    /// The name that is to be proved.
+    /// The name being validated.
     pub name: String,
-    /// What the node looked at.
+    /// The target that the node checked.
     pub target: String,
-    /// What is wrong; `None` where the check passed.
+    /// The failure, or `None` if the check passed.
     pub fault: Option<String>,
-    /// Whether the fault is the node's own: it has no route to the target. Waiting does not cure that.
+    /// Whether the check failed because this node has no route to the target. Waiting does not fix
+    /// that.
     #[serde(rename = "blind")]
     pub is_blind: bool,
 }
 
-/// The findings of what the named nodes saw: at most [`FINDINGS_MAX`], faults first.
+/// Merges the nodes' results into at most [`FINDINGS_MAX`] findings, failures first.
 ///
-/// A node without a route to a target reports a fault only if no other node could look there.
+/// A missing route counts as a failure only if no other node could reach the target.
 pub fn findings(seen: &[(String, Sighting)]) -> Vec<Finding> {
     let finding = |(from, one): &(String, Sighting)| {
         let Sighting { name, mut target, mut fault, is_blind } = one.clone();

@@ -1,7 +1,8 @@
-//! What a node has to do for one certificate.
+//! Certificate reconciliation: decides a node's next action for one certificate.
 //!
-//! A node orders its own certificate. Of a shared one the named nodes take turns, by rendezvous hashing. The next
-//! one goes on when the holder has been down for `takeover` seconds, or has made no step for ten minutes.
+//! A node orders its own certificates. For a shared one, the listed nodes are ranked by rendezvous
+//! hashing. The next takes over when the order's holder has been down for `takeover` seconds or has
+//! made no progress for ten minutes.
 
 use std::collections::BTreeSet;
 
@@ -13,70 +14,70 @@ use super::{
     Spec, Trouble, digest,
 };
 
-/// For how long an order may make no step.
+/// Time without progress after which an order counts as stalled, in milliseconds.
 const STALL_MS: u64 = 10 * MINUTE_MS;
 
-/// How long the records of a node that is back may take to arrive.
+/// Time allowed for a returning node's records to arrive, in milliseconds.
 const CATCHING_UP_MS: u64 = 5 * SECOND_MS;
 
-/// What a node has to do next for a certificate.
+/// A node's next action for a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Duty {
-    /// Nothing until then (milliseconds since 1970), unless something changes.
+    /// Wait until this time (milliseconds since the Unix epoch), unless something changes.
     Rest(u64),
     /// Make and commit the key for the next certificate.
     MakeKey,
-    /// Give the key in force to nodes that were named since.
+    /// Share the current key with nodes that were added to the spec.
     ShareKey,
     /// Commit the intent to order.
     Enqueue,
-    /// Work on the order, which is permitted.
+    /// Work on the order, which has a permit.
     Order,
     /// Close an order that is not needed any more.
     Cancel,
-    /// Sign with the Data Center's CA.
+    /// Sign with the internal CA.
     Sign,
-    /// Ask the CA to revoke the certificate in force.
+    /// Ask the CA to revoke the current certificate.
     Revoke,
 }
 
 /// Why a new certificate is needed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
-    /// There is none.
+    /// No certificate has been issued.
     Missing,
-    /// A person asked for it, or revoked the one in force.
+    /// A user requested one, or revoked the current one.
     Asked,
-    /// Its settings have changed, or a node that has its key is not named any more.
+    /// The settings changed, or a node that has the key is no longer listed.
     Changed,
-    /// Its time has come.
+    /// The certificate is due for renewal.
     Age,
 }
 
-/// One certificate in its fleet.
+/// One certificate's spec and record, in the context of the cluster.
 #[derive(Debug)]
 pub struct Case<'f> {
-    /// The fleet.
+    /// The cluster state.
     pub fleet: &'f Fleet,
-    /// Its place.
+    /// The certificate's slot.
     pub slot: Slot,
-    /// What is wanted.
+    /// The desired state.
     pub spec: &'f Spec,
-    /// How far it has come.
+    /// The current progress.
     pub record: &'f Record,
-    /// The names that it is to have, or why it can have none.
+    /// The names that the certificate should have, or why they are invalid.
     pub names: Result<Vec<String>, String>,
-    /// The nodes that get it.
+    /// The nodes that receive the certificate.
     pub nodes: BTreeSet<NodeId>,
 }
 
 impl Fleet {
-    /// The certificate of a slot; `None` where no setting wants it.
+    /// Returns the state of a slot's certificate, or `None` if no spec covers it.
     pub fn case(&self, slot: &Slot) -> Option<Case<'_>> {
         self.case_with(slot, self.catalog.spec(&slot.name).ok()?)
     }
 
-    /// As [`case`](Self::case), with a setting that is not written yet.
+    /// Like [`case`](Self::case), for a spec that has not been written yet.
     pub fn case_with<'f>(&'f self, slot: &Slot, spec: &'f Spec) -> Option<Case<'f>> {
         let member = slot.node.and_then(|node| self.roster.member(&node));
         let nodes = match (spec.shape, slot.node) {
@@ -91,7 +92,7 @@ impl Fleet {
 }
 
 impl<'f> Case<'f> {
-    /// What the node that looks has to do.
+    /// Returns this node's next action.
     pub fn duty(&self) -> Duty {
         let Fleet { me, now_ms, started_ms, .. } = *self.fleet;
         let is_old_news = self.nodes.len() > 1 && self.changed_ms() < started_ms;
@@ -132,7 +133,8 @@ impl<'f> Case<'f> {
         }
     }
 
-    /// What the keeper has to do with the certificate in force.
+    /// Returns the pending revocation or key sharing for the current certificate, if this node is
+    /// its maintainer.
     fn keeping(&self) -> Option<Duty> {
         let key = &self.record.issued.as_ref()?.key;
         let is_asked = self.record.revoked() == Some(&Outcome::Asked);
@@ -144,7 +146,8 @@ impl<'f> Case<'f> {
         self.is_keeper().then_some(duty)
     }
 
-    /// Whether this node looks after the certificate in force: the first present node that has its key does.
+    /// Whether this node maintains the current certificate: it ranks first among the online nodes
+    /// that have the key.
     pub fn is_keeper(&self) -> bool {
         let Some(issued) = &self.record.issued else { return false };
         let have = issued.key.nodes.intersection(&self.nodes).copied();
@@ -152,10 +155,10 @@ impl<'f> Case<'f> {
         ranked(&self.slot.name, present).first() == Some(&self.fleet.me)
     }
 
-    /// Where its next certificate comes from.
+    /// Returns the issuer of the next certificate.
     ///
     /// # Errors
-    /// Why it can get none, in words.
+    /// A message on why none can be issued.
     pub fn source(&self) -> Result<Source, String> {
         let (catalog, names) = (&self.fleet.catalog, self.names.as_ref()?);
         if self.nodes.is_empty() {
@@ -192,20 +195,20 @@ impl<'f> Case<'f> {
         }
     }
 
-    /// Its plugin.
+    /// Returns the certificate's challenge plugin.
     pub fn plugin(&self) -> Option<&'f Plugin> {
         let Issuer::Acme { plugin, .. } = &self.spec.issuer else { return None };
         self.fleet.catalog.plugin(plugin).ok()
     }
 
-    /// Why it needs a new certificate, and from when on.
+    /// Returns why a new certificate is needed, and from when.
     pub fn need(&self) -> (Reason, u64) {
-        // The clock of the writer may be ahead, and must not delay the work.
+        // The writer's clock may be ahead, which must not delay the work.
         let since_ms = self.changed_ms().min(self.fleet.now_ms);
         let Some(issued) = &self.record.issued else { return (Reason::Missing, since_ms) };
         let has_other_source = issued.source != Source::Imported
             && self.source().is_ok_and(|source| source != issued.source);
-        // The own CA signed it by a clock that was ahead, so it is not valid yet.
+        // The internal CA signed with a clock that was ahead, so the certificate is not valid yet.
         let is_early = matches!(issued.source, Source::Internal { .. })
             && !self.fleet.is_credible(issued.leaf.from_ms);
         if self.asked_ms() > issued.fulfils || self.record.revoked() == Some(&Outcome::Done) {
@@ -222,15 +225,15 @@ impl<'f> Case<'f> {
         }
     }
 
-    /// When the next attempt is due. A side that sees less than half of the nodes leaves a renewal to the other side
-    /// until three quarters of the life have passed.
+    /// Returns when the next attempt is due. A minority partition leaves renewal to the majority
+    /// until three quarters of the lifetime have passed.
     pub fn attempt_ms(&self) -> u64 {
         let (reason, mut due_ms) = self.need();
         let away = self.nodes.iter().filter(|node| self.fleet.away.contains_key(node)).count();
         if let (Reason::Age, Some(issued)) = (reason, &self.record.issued)
             && 2 * away > self.nodes.len()
         {
-            // A CA that wants it renewed so early is about to revoke it.
+            // A CA that asks for renewal this early is about to revoke the certificate.
             let latest_ms = if due_ms < issued.leaf.at_ms(450) {
                 due_ms.saturating_add(DAY_MS)
             } else {
@@ -242,27 +245,29 @@ impl<'f> Case<'f> {
         due_ms.max(pause_ms).max(self.trouble().map_or(0, |trouble| trouble.retry_ms))
     }
 
-    /// From when on this node may begin a renewal, after a member came back at `returned_ms`. After a partition the
-    /// other side is seen before its records arrive, and it may have renewed a shared certificate. So a renewal that is
-    /// not urgent waits for those records.
+    /// Returns when this node may begin a renewal after a member came back at `returned_ms`. When a
+    /// partition heals, the other side is online before its records arrive, and it may have renewed
+    /// a shared certificate. A non-urgent renewal therefore waits for them.
     pub fn caught_up_ms(&self, returned_ms: u64) -> u64 {
         let can_wait = self.nodes.len() > 1 && self.need().0 == Reason::Age;
         let issued = self.record.issued.as_ref().filter(|_| can_wait);
         issued.map_or(0, |issued| (returned_ms + CATCHING_UP_MS).min(issued.leaf.at_ms(750)))
     }
 
-    /// The latest failure, unless settings have changed since, or a person asked for another attempt.
+    /// Returns the latest failure, unless the settings have changed or a user requested a retry
+    /// since.
     pub fn trouble(&self) -> Option<&'f Trouble> {
         let counts = |it: &&Trouble| it.basis == self.basis() && self.fleet.is_credible(it.at_ms);
         self.record.trouble.as_ref().filter(counts)
     }
 
-    /// The latest failure, if the CA of its present account caused it.
+    /// Returns the latest failure, if the current account's CA caused it.
     pub fn pause(&self) -> Option<&'f Trouble> {
         self.fleet.pause_in(self.record, self.spec.account()?)
     }
 
-    /// The key for the next certificate, if it is of the right type and exactly the named nodes have it.
+    /// Returns the key for the next certificate, if it has the right type and exactly the listed
+    /// nodes have it.
     pub fn next_key(&self) -> Option<&'f Key> {
         let fits = |key: &&Key| {
             key.kind == Some(self.spec.key_type)
@@ -273,7 +278,7 @@ impl<'f> Case<'f> {
         self.record.next.as_ref().filter(fits)
     }
 
-    /// The named nodes for which this node can seal a key.
+    /// Returns the listed nodes for which this node can seal a key.
     pub fn recipients(&self) -> BTreeSet<NodeId> {
         let Fleet { me, roster, .. } = self.fleet;
         let can =
@@ -281,7 +286,7 @@ impl<'f> Case<'f> {
         self.nodes.iter().filter(can).copied().collect()
     }
 
-    /// When an order that makes no more steps is taken from its holder. One that waits for its permit is not.
+    /// Returns when a stalled order may be taken over. Never, while it waits for its permit.
     pub(super) fn stalls_ms(&self) -> u64 {
         let (Some(order), Some(permit)) = (&self.record.order, self.record.permit) else {
             return u64::MAX;
@@ -290,7 +295,7 @@ impl<'f> Case<'f> {
         if self.fleet.is_credible(stepped_ms) { stepped_ms + self.patience_ms() } else { 0 }
     }
 
-    /// How long an attempt may take, in milliseconds. A hook may take a minute for each record in DNS.
+    /// Returns the timeout of an attempt, in milliseconds. A hook may take a minute per DNS record.
     pub fn patience_ms(&self) -> u64 {
         let Some(plugin) = self.plugin() else { return STALL_MS };
         let records = self.names.iter().flatten().filter(|_| plugin.is_dns()).count() as u64;
@@ -299,7 +304,8 @@ impl<'f> Case<'f> {
             + (plugin.validation_delay + plugin.self_check_timeout) * SECOND_MS
     }
 
-    /// How many nodes order before this one. After a failure the next node tries: it may reach the CA.
+    /// Returns how many nodes rank before this one for ordering. After a failure the next node goes
+    /// first, because it may be able to reach the CA.
     fn rank(&self) -> Option<usize> {
         let candidates = self.nodes.iter().copied().filter(|node| self.is_candidate(node));
         let mut nodes = ranked(&self.slot.name, candidates);
@@ -326,7 +332,7 @@ impl<'f> Case<'f> {
         all.filter(|at_ms| *at_ms > self.fleet.now_ms).min().unwrap_or(u64::MAX)
     }
 
-    /// When anything changed last that may call for a new certificate.
+    /// Returns the time of the last change that may require a new certificate.
     pub fn changed_ms(&self) -> u64 {
         let holders = self.record.issued.iter().flat_map(|issued| &issued.key.nodes);
         let ended = holders.filter_map(|node| self.fleet.roster.member(node)?.ending());
@@ -334,7 +340,7 @@ impl<'f> Case<'f> {
         all.fold(self.record.changed_ms, u64::max)
     }
 
-    /// When its setting, its plugin and its issuer changed last.
+    /// Returns the last change times of the spec, the plugin and the issuer.
     fn stamps(&self) -> [u64; 3] {
         let catalog = &self.fleet.catalog;
         let (plugin, issuer) = match &self.spec.issuer {
@@ -348,12 +354,12 @@ impl<'f> Case<'f> {
         [own, plugin, issuer].map(Option::unwrap_or_default)
     }
 
-    /// When a person last asked for a new certificate, of this node or of all.
+    /// Returns when a user last requested a renewal, for this node or for all.
     pub fn asked_ms(&self) -> u64 {
         self.record.renew.max(self.fleet.catalog.record(&self.slot.of(None)).renew)
     }
 
-    /// Changes when a failed attempt is worth repeating at once.
+    /// Returns a hash that changes when a failed attempt should be retried immediately.
     pub fn basis(&self) -> u64 {
         let of_all = self.fleet.catalog.record(&self.slot.of(None)).retry;
         digest(&(self.stamps(), self.asked_ms(), self.record.retry, of_all))

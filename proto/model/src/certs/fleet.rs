@@ -1,4 +1,4 @@
-//! The fleet as one node sees it at one moment.
+//! One node's snapshot of the cluster, for certificate decisions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,10 +9,11 @@ use peerage_types::id::NodeId;
 use super::budget::Budget;
 use super::{Catalog, MINUTE_MS, SECOND_MS, digest};
 
-/// How long a node that has just started listens to the others before it acts on what it knew before.
+/// Grace period after startup for syncing with peers before acting on stored state, in
+/// milliseconds.
 pub(super) const SETTLING_MS: u64 = 3 * SECOND_MS;
 
-/// All that decisions on certificates rest on. Times are in milliseconds since 1970.
+/// The inputs to all certificate decisions. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone)]
 pub struct Fleet {
     /// Settings and records.
@@ -21,32 +22,33 @@ pub struct Fleet {
     pub roster: Arc<Roster>,
     /// The members that are down or stopped, and since when.
     pub away: BTreeMap<NodeId, u64>,
-    /// The node that looks.
+    /// This node.
     pub me: NodeId,
-    /// When that node started. It may not have heard yet what happened before.
+    /// When this node started. It may not have received earlier changes yet.
     pub started_ms: u64,
-    /// The time.
+    /// The current time.
     pub now_ms: u64,
 }
 
 impl Fleet {
-    /// The members that are not away.
+    /// Returns the online members.
     pub fn present(&self) -> impl Iterator<Item = NodeId> {
         self.roster.current().map(|member| member.id).filter(|id| !self.away.contains_key(id))
     }
 
-    /// Whether something can have happened at this time. What a wrong clock wrote must not hold the fleet up.
+    /// Whether `at_ms` is not too far in the future. Timestamps from a wrong clock must not block
+    /// the cluster.
     pub(super) fn is_credible(&self, at_ms: u64) -> bool {
         at_ms <= self.now_ms + 10 * MINUTE_MS
     }
 
-    /// How many present members come before this node for a job.
+    /// Returns how many online members rank before this node for a job.
     pub fn rank(&self, job: &str) -> usize {
         ranked(job, self.present()).iter().take_while(|node| **node != self.me).count()
     }
 
-    /// When this node registers an account or finishes its rollover; `None` where there is nothing to finish. The
-    /// node that wrote the account goes first.
+    /// Returns when this node should register an account or finish its key rollover, or `None` if
+    /// nothing is pending. The node that wrote the account goes first.
     pub fn settling_ms(&self, account: &str) -> Option<u64> {
         let setting = self.catalog.accounts.get(account)?;
         setting.value.as_ref().ok().filter(|account| account.is_unsettled())?;
@@ -59,21 +61,21 @@ impl Fleet {
         Some(due_ms.max(self.started_ms + SETTLING_MS))
     }
 
-    /// What is left at the CA with this directory.
+    /// Returns the remaining budget at the CA with this directory URL.
     pub(super) fn budget(&self, directory: &str) -> Budget {
         let (all, ca) =
             (self.catalog.records.values().flat_map(|it| &it.spent), digest(&directory));
         Budget::after(all.filter(|spent| spent.ca == ca && self.is_credible(spent.at_ms)).collect())
     }
 
-    /// How much an order counts, in percent. A side of a partition pays for the other sides, too, so that it spends
-    /// only its share.
+    /// Returns the cost of an order, in percent. It is scaled up in a partition, so that each side
+    /// spends only its share of the budget.
     pub(super) fn weight(&self) -> u64 {
         (100 * self.roster.count() / self.present().count().max(1)) as u64
     }
 }
 
-/// The nodes in the order in which they do a job (rendezvous hashing).
+/// Ranks the nodes for a job by rendezvous hashing.
 pub(super) fn ranked(job: &str, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
     let (mut nodes, job) = (Vec::from_iter(nodes), digest(&job));
     // Ids are random, so a multiplication mixes well enough, and costs little at 1,000 nodes.

@@ -1,4 +1,4 @@
-//! Finds the private keys that users have imported in the records of certificates.
+//! Finds user-imported private keys in certificate records.
 
 use peerage_crdt::{Document, Edit, SignedChange};
 use serde::Deserialize;
@@ -8,7 +8,7 @@ use super::{Issued, Record, Source};
 
 const ISSUED: &str = "issued";
 
-/// Returns the id of the key in force and a change that stores it, if that key was imported.
+/// Returns the ID of the current key and a change that stores it, if that key was imported.
 pub(crate) fn stored(record: &Document) -> Option<(String, &SignedChange)> {
     let siblings = record.siblings(ISSUED);
     let imported = siblings.filter_map(|change| Some((id_of(change.set.get(ISSUED)?)?, change)));

@@ -1,9 +1,10 @@
-//! Certificates: which node needs one, when, who orders it, and whose turn it is at the CA.
+//! Certificate management: which node needs a certificate and when, which node orders it, and how
+//! orders are scheduled at the CA.
 //!
-//! Settings say what is wanted: [`Account`], [`Plugin`], [`Spec`] and the Data Center's own [`Authority`]. A
-//! [`Record`] in the replica says how far each certificate has come. Every decision follows from these two and
-//! from the time, so any node goes on where another one stopped. The protocol is ACME (RFC 8555) with renewal
-//! information (RFC 9773).
+//! Settings hold the desired state: [`Account`], [`Plugin`], [`Spec`] and the cluster's internal
+//! [`Authority`]. A [`Record`] in the replica holds each certificate's progress. Every decision is
+//! a function of these and the time, so any node can resume another's work. The protocol is ACME
+//! (RFC 8555) with renewal information (RFC 9773).
 
 mod account;
 mod authority;
@@ -51,7 +52,7 @@ const MINUTE_MS: u64 = 60 * SECOND_MS;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// A hash of a value that is the same on every node.
+/// Returns a hash of `value` that is the same on every node.
 pub fn digest(value: &impl serde::Serialize) -> u64 {
     use sha2::Digest as _;
     let hash = sha2::Sha256::digest(serde_json::to_vec(value).unwrap_or_default());

@@ -1,8 +1,9 @@
-//! When a CA is left alone, because it has asked for that (`Retry-After`, RFC 8555, section 6.6).
+//! Backoff requested by a CA (`Retry-After`, RFC 8555, section 6.6).
 //!
-//! The pause that an order met stands in the record of its certificate, and holds the orders of the account and its
-//! questions for windows. The pause that another request met stands in `@cert-pause/ACCOUNT`, and holds only requests of
-//! the same kind: a CA that never tells its windows must not keep certificates from being renewed.
+//! A pause returned for an order is stored in that certificate's record, and blocks the account's
+//! orders and renewal-window queries. A pause returned for another request is stored in
+//! `@cert-pause/ACCOUNT` and blocks only requests of the same kind, so that a CA that never serves
+//! renewal windows cannot block renewals.
 
 use std::time::Duration;
 
@@ -12,26 +13,28 @@ use serde_json::json;
 
 use super::{HOUR_MS, digest};
 
-/// What the paths of the records of pauses begin with.
+/// Path prefix of pause records.
 pub(super) const PAUSES: &str = "@cert-pause/";
 
-/// How long one answer of the CA pauses other requests at most. It may be about one name alone.
+/// Maximum time for which one CA response pauses other requests, in milliseconds. The response may
+/// concern a single name only.
 pub(super) const PAUSE_MAX_MS: u64 = 3 * HOUR_MS;
 
-/// How much of the CA's words is kept, in characters.
+/// Maximum stored length of the CA's message, in characters.
 const WORDS_MAX: usize = 500;
 
-/// A kind of request that nodes send by themselves, and that is no part of an order.
+/// A kind of background request to a CA that is not part of an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Errand {
-    /// To register an account, or to finish its rollover.
+    /// Registering an account, or finishing its key rollover.
     Account,
-    /// To ask when a certificate is to be renewed.
+    /// Querying a certificate's renewal window.
     Window,
 }
 
 impl Errand {
-    /// The edit that records a pause for this errand of an account, which begins at this time.
+    /// Returns the edit that records a pause of this request kind for an account, starting at
+    /// `at_ms`.
     pub(super) fn pausing(
         self,
         (account, directory): (&str, &str),
@@ -63,7 +66,7 @@ pub struct Pauses {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Pause {
-    /// The hash of the CA's directory. The name of an account may go to another CA.
+    /// The hash of the CA's directory URL, because the account name may be reused for another CA.
     ca: u64,
     at_ms: u64,
     wait_ms: u64,
@@ -76,7 +79,7 @@ impl Pauses {
         Self { account: of(Errand::Account), window: of(Errand::Window) }
     }
 
-    /// The latest pause of an errand at the CA with this directory: when it began, when it ends, and the CA's words.
+    /// Returns the latest pause of a request kind at this CA: start, end and the CA's message.
     pub(super) fn of(&self, errand: Errand, directory: &str) -> Option<(u64, u64, &str)> {
         let pause = match errand {
             Errand::Account => &self.account,

@@ -1,4 +1,4 @@
-//! What a certificate costs against the CA's limits, told before anything is sent.
+//! Estimates what a certificate spec costs against the CA's rate limits, before anything is sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,46 +8,46 @@ use serde::{Deserialize, Serialize};
 use super::budget::buckets;
 use super::{DAY_MS, DIRECTORIES, Fleet, Limit, Limits, Shape, Spec};
 
-/// What the first certificates of a setting cost.
+/// The rate-limit cost of issuing the first certificates of a spec.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Plan {
-    /// How many certificates it takes.
+    /// The number of certificates needed.
     pub certificates: u64,
-    /// How many of them are yet to be ordered.
+    /// How many of them still have to be ordered.
     pub orders: u64,
-    /// The names of one of them.
+    /// The names in one of the certificates, as an example.
     pub example: Vec<String>,
-    /// For each limit, the subject that is most short of it. Empty where the issuer has no known limits.
+    /// For each rate limit, the most constrained subject. Empty if the issuer has no known limits.
     pub costs: Vec<Cost>,
-    /// How long it takes until the limits allow the last order, in seconds.
+    /// Time until the rate limits allow the last order, in seconds.
     pub seconds: u64,
-    /// The same in whole days.
+    /// The same time in whole days.
     pub days: u64,
-    /// A way that takes less, in words.
+    /// A suggestion that needs fewer orders, if there is one.
     pub cheaper: Option<String>,
 }
 
-/// What a plan takes of one limit.
+/// A plan's usage of one rate limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Cost {
     /// The limit.
     pub limit: Limit,
-    /// What it counts by: an account, a domain or a set of names.
+    /// What the limit applies to: an account, a domain or a set of names.
     pub subject: String,
-    /// How many the plan needs.
+    /// The amount that the plan needs.
     pub needed: u64,
-    /// How many are left now.
+    /// The amount available now.
     pub left: u64,
-    /// How long it takes until the limit allows all, in seconds.
+    /// Time until the limit allows the full amount, in seconds.
     pub seconds: u64,
 }
 
 impl Fleet {
-    /// Plans a certificate for its members, or for so many nodes. Without a known account, the limits are those of
-    /// Let's Encrypt.
+    /// Estimates the cost of a spec for its members, or for `nodes` nodes. If the account is
+    /// unknown, the limits of Let's Encrypt apply.
     ///
     /// # Errors
-    /// Why no certificate can have these names, in words.
+    /// A message if the names are invalid.
     pub fn plan(&self, name: &str, spec: &Spec, nodes: Option<u32>) -> Result<Plan, String> {
         let authority = self.catalog.authority().ok();
         let (mut plan, mut sets) = (Plan::default(), Vec::new());

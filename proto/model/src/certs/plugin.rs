@@ -1,4 +1,5 @@
-//! How the fleet proves to a CA that it controls a name (RFC 8555, section 8).
+//! ACME challenge plugins: how the cluster proves to a CA that it controls a name (RFC 8555,
+//! section 8).
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,27 +10,27 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// A document below `acme/plugins/`. Secrets are as they are stored: sealed.
+/// A document under `acme/plugins/`. Its secrets remain sealed.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Plugin {
-    /// How the proof is published.
+    /// How the challenge response is published.
     #[serde(flatten)]
     pub method: Method,
-    /// What the pre-flight means for an order.
+    /// How the pre-flight check affects an order.
     pub self_check: SelfCheck,
-    /// For how long the pre-flight is repeated until it passes, in seconds.
+    /// How long a failing pre-flight check is retried, in seconds.
     pub self_check_timeout: u64,
-    /// The recursive name servers; those of the host where there are none.
+    /// The recursive resolvers. If empty, the host's are used.
     #[serde(default)]
     pub resolvers: Vec<SocketAddr>,
-    /// The authoritative name servers; those of the NS records where there are none.
+    /// The authoritative name servers. If empty, the NS records are used.
     #[serde(default)]
     pub nameservers: Vec<SocketAddr>,
-    /// For http-01: the port at which the CA asks.
+    /// For http-01: the port to which the CA connects.
     #[serde(default)]
     pub port: u16,
-    /// For dns-01: the domain below whose `_acme-challenge` the records are written.
+    /// For dns-01: the alias domain under whose `_acme-challenge` the records are written.
     pub alias: Option<String>,
     /// For dns-01: how long to wait after the records are written, in seconds.
     #[serde(default)]
@@ -38,81 +39,82 @@ pub struct Plugin {
     disable: bool,
 }
 
-/// How a proof is published.
+/// How a challenge response is published.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case", rename_all_fields = "kebab-case")]
 pub enum Method {
-    /// http-01 on port 80, which the hands open.
+    /// http-01 on port 80, which the helper opens.
     Standalone,
-    /// http-01 by files that a web server serves.
+    /// http-01 with files served by an existing web server.
     Webroot {
-        /// The folder above `.well-known`.
+        /// The directory that contains `.well-known`.
         path: PathBuf,
     },
-    /// http-01 on a port to which a proxy passes the requests.
+    /// http-01 behind a reverse proxy.
     Proxy {
-        /// Where the agent listens.
+        /// The address on which the agent listens.
         listen: SocketAddr,
     },
     /// dns-01 by dynamic updates (RFC 2136) with TSIG (RFC 8945).
     Rfc2136 {
         /// The primary name server.
         server: String,
-        /// Its port.
+        /// The name server's port.
         server_port: u16,
-        /// The name of the key.
+        /// The TSIG key name.
         key_name: String,
-        /// Its algorithm, such as `hmac-sha256`.
+        /// The TSIG algorithm, such as `hmac-sha256`.
         key_algorithm: String,
         /// The key, in base64.
         key: Value,
     },
-    /// dns-01 by a hook that root lists on the host.
+    /// dns-01 with a hook that root has allowlisted on the host.
     #[serde(alias = "dns")]
     Exec {
-        /// Its name in the list.
+        /// The hook's name in the allowlist.
         #[serde(alias = "api")]
         run: String,
-        /// Its environment variables.
+        /// The hook's environment variables.
         data: Option<Value>,
     },
 }
 
-/// What the pre-flight means for an order.
+/// How the pre-flight check affects an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SelfCheck {
-    /// Its findings are shown, and the CA is asked all the same.
+    /// Failures are shown, but the order proceeds.
     Warn,
-    /// The CA is asked only if it passes.
+    /// The order proceeds only if the check passes.
     Require,
-    /// There is none.
+    /// No check is run.
     Off,
 }
 
 impl Plugin {
-    /// Whether it proves by DNS, and not by HTTP.
+    /// Whether the plugin uses dns-01 instead of http-01.
     pub fn is_dns(&self) -> bool {
         matches!(self.method, Method::Rfc2136 { .. } | Method::Exec { .. })
     }
 
-    /// The type of its challenges, as ACME names it.
+    /// Returns the ACME challenge type.
     pub fn challenge_type(&self) -> &'static str {
         if self.is_dns() { "dns-01" } else { "http-01" }
     }
 
-    /// Whether a node may answer, or change DNS, with it.
+    /// Whether a node may serve challenges or update DNS with this plugin.
     pub fn is_for(&self, node: &NodeId) -> bool {
         !self.disable && self.nodes.as_ref().is_none_or(|nodes| nodes.contains(node))
     }
 
-    /// Whether a node can order with it. Other nodes can answer http-01 for that node.
+    /// Whether a node can order with this plugin. For http-01, other nodes can serve the challenge
+    /// on its behalf.
     pub fn lets_order(&self, node: &NodeId) -> bool {
         self.is_for(node) || !self.disable && !self.is_dns()
     }
 }
 
-/// What the CA wants to see for one name.
+/// A CA's challenge for one name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Challenge {
     /// A DNS name, with `*.` in front for a wildcard, or an IP address.
@@ -121,15 +123,15 @@ pub struct Challenge {
     pub token: String,
 }
 
-/// What one node saw in the pre-flight.
+/// One node's result in the pre-flight check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Finding {
-    /// The name of the node that looked.
+    /// The node that ran the check.
     pub from: String,
-    /// The name that is to be proved.
+    /// The name being validated.
     pub name: String,
-    /// What it looked at, such as `http://192.0.2.1:80`, `TXT at 192.0.2.53:53` or `CAA`.
+    /// What was checked, such as `http://192.0.2.1:80`, `TXT at 192.0.2.53:53` or `CAA`.
     pub target: String,
-    /// What is wrong; `None` where the check passed.
+    /// The failure. Absent if the check passed.
     pub fault: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! What a node writes into a record as a certificate comes along.
+//! Builds the entries that a node writes to a certificate's record as an order progresses.
 
 use peerage_types::id::NodeId;
 
@@ -8,14 +8,15 @@ use super::{
     retry_delay_ms,
 };
 
-/// How many entries of the budget one record keeps.
+/// Maximum number of rate-limit usage entries per record.
 const SPENT_MAX: usize = 256;
 
-/// How much of the words of a failure is kept, in characters.
+/// Maximum stored length of a failure message, in characters.
 const WORDS_MAX: usize = 2000;
 
 impl<'f> Case<'f> {
-    /// The order for a new attempt by this node. It resumes the order at the CA if that is for the same.
+    /// Returns the order for a new attempt by this node. It resumes the existing order at the CA if
+    /// the subject is unchanged.
     pub fn queued(&self, key: &Key, attempt: u64) -> Order {
         let (before, subject) = (self.record.order.as_ref(), self.subject(key));
         Order {
@@ -30,7 +31,7 @@ impl<'f> Case<'f> {
         }
     }
 
-    /// The entry for a certificate that came at this time, and was ordered as this case says.
+    /// Returns the entry for a certificate that was issued at `at_ms` under the current spec.
     pub fn issued(&self, leaf: Leaf, key: Key, source: Source, at_ms: u64) -> Issued {
         let (window, before) = (self.record.window.as_ref(), self.record.issued.as_ref());
         let hurried =
@@ -39,10 +40,10 @@ impl<'f> Case<'f> {
         Issued { leaf, ordered, key, source, at_ms, fulfils, hurried }
     }
 
-    /// The entry for an attempt that failed at this time. `pause_ms` is as in [`Trouble`].
+    /// Returns the entry for an attempt that failed at `at_ms`. `pause_ms` is as in [`Trouble`].
     pub fn failed(&self, words: &str, at_ms: u64, pause_ms: u64) -> Trouble {
         let count = self.trouble().map_or(1, |before| before.count.saturating_add(1));
-        // The attempts are densest around the end of the certificate.
+        // Retries are most frequent around the certificate's expiry.
         let left_ms = self.record.issued.as_ref().map(|it| it.leaf.until_ms.abs_diff(at_ms));
         Trouble {
             words: words.chars().take(WORDS_MAX).collect(),
@@ -56,7 +57,8 @@ impl<'f> Case<'f> {
         }
     }
 
-    /// The certificate that an order may name as replaced: only its own CA and account know it.
+    /// Returns the renewal ID that an order may name as `replaces`. Only the issuing CA and account
+    /// know it.
     pub fn replaced(&self) -> Option<&'f str> {
         let issued = self.record.issued.as_ref()?;
         let is_same = self.source().is_ok_and(|source| source == issued.source);
@@ -67,8 +69,8 @@ impl<'f> Case<'f> {
             .filter(|_| is_same && issued.ordered == digest(&self.names))
     }
 
-    /// The buckets that its next certificate takes from. A renewal takes from that of its set alone, and inside the
-    /// CA's window from none.
+    /// Returns the rate-limit buckets that the next certificate is charged to. A renewal uses only
+    /// that of its name set, and none inside the CA's renewal window.
     pub fn buckets(&self) -> Vec<Bucket> {
         let (Some(account), Ok(names)) = (self.spec.account(), &self.names) else {
             return Vec::new();
@@ -95,12 +97,13 @@ impl<'f> Case<'f> {
         all
     }
 
-    /// Those of its [buckets](Self::buckets) that the CA takes from when it signs, and not when it opens the order.
+    /// Returns the [buckets](Self::buckets) that the CA charges at issuance, not when the order is
+    /// opened.
     pub fn buckets_of_issuance(&self) -> Vec<Bucket> {
         self.buckets().into_iter().filter(|(limit, _)| *limit != Limit::Orders).collect()
     }
 
-    /// What the record has spent after it took from these buckets.
+    /// Returns the record's usage list after charging these buckets.
     pub fn spent(&self, directory: &str, taken: impl IntoIterator<Item = Bucket>) -> Vec<Spent> {
         let (ca, at_ms, weight) = (digest(&directory), self.fleet.now_ms, self.fleet.weight());
         let new =
@@ -109,13 +112,15 @@ impl<'f> Case<'f> {
         new.chain(old).take(SPENT_MAX).collect()
     }
 
-    /// The hash of the certificate in force and of where it goes; `None` where there is none.
+    /// Returns a hash of the current certificate and its deployment target, or `None` if there is
+    /// no certificate.
     pub fn deployment(&self) -> Option<u64> {
         let Issued { leaf, at_ms, .. } = self.record.issued.as_ref()?;
         Some(digest(&(&leaf.serial, at_ms, &self.spec.files, self.spec.web)))
     }
 
-    /// What a node says of deploying that; `None` where it has not tried yet.
+    /// Returns a node's result of deploying the current certificate, or `None` if it has not tried
+    /// yet.
     pub fn deployed(&self, node: NodeId) -> Option<&'f Deployed> {
         let deployed = self.fleet.catalog.record(&self.slot.of(Some(node))).deployed.as_ref();
         deployed.filter(|deployed| {

@@ -1,7 +1,7 @@
-//! The orders that wait for one account, and which of them may go to the CA now.
+//! The order queue of an ACME account: decides which orders may go to the CA now.
 //!
-//! Every node can work this out. One node, the clerk of the account, writes the permits, so that two nodes do not
-//! spend the same token.
+//! Every node can compute the queue. One node, the account's coordinator, writes the permits, so
+//! that two nodes do not spend the same token.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,42 +13,44 @@ use super::budget::Budget;
 use super::pause::PAUSE_MAX_MS;
 use super::{Case, Errand, Fleet, Limit, MINUTE_MS, Record, SECOND_MS, Slot, Trouble};
 
-/// How many orders of one account are open at once.
+/// Maximum number of concurrent orders per account.
 const OPEN_MAX: usize = 16;
 
-/// How many deputies a clerk has, and how long each waits for the node before it.
+/// Number of standbys for the coordinator. Each waits `STANDBY_DELAY_MS` longer than the node
+/// before it.
 const DEPUTIES: usize = 2;
 const DEPUTY_WAITS_MS: u64 = 20 * SECOND_MS;
 
-/// How long a rollover holds orders back. One that is stuck leaves the old key in force.
+/// Maximum time for which a key rollover blocks orders, in milliseconds. A stuck rollover leaves
+/// the old key in use.
 const ROLLOVER_MAX_MS: u64 = 5 * MINUTE_MS;
 
 /// An order that waits for its permit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Turn {
-    /// Its certificate.
+    /// The certificate's slot.
     pub slot: Slot,
-    /// Its attempt.
+    /// The attempt ID.
     pub attempt: u64,
-    /// What keeps it back; `None` where it may go.
+    /// What blocks the order, or `None` if it may proceed.
     pub hold: Option<Hold>,
 }
 
-/// What keeps an order back. Times are in milliseconds since 1970.
+/// Why an order is blocked. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Hold {
-    /// The account is being registered, or gets another key.
+    /// The account is being registered, or its key is being rolled over.
     Account,
-    /// The CA is left alone until then, because of this answer.
+    /// The CA requested a pause until this time, with this message.
     Paused(u64, String),
-    /// This limit is used up for this subject until then.
+    /// A rate limit is exhausted for this subject until this time.
     Limit(u64, Limit, String),
-    /// Other orders are open: many, or one for the same name.
+    /// Too many orders are open, or one for the same name.
     Busy,
 }
 
 impl Hold {
-    /// When it ends, where that is known.
+    /// Returns when the block ends, if known.
     pub fn until_ms(&self) -> Option<u64> {
         match self {
             Self::Paused(until_ms, _) | Self::Limit(until_ms, ..) => Some(*until_ms),
@@ -70,17 +72,17 @@ impl fmt::Display for Hold {
     }
 }
 
-/// What keeps each waiting order back.
+/// The blocker of each waiting order.
 pub type Holds = BTreeMap<Slot, Hold>;
 
 impl Fleet {
-    /// What keeps the orders of all accounts back.
+    /// Returns the blocked orders of all accounts.
     pub fn holds(&self) -> Holds {
         let turns = self.catalog.accounts.keys().flat_map(|account| self.queue(account));
         turns.filter_map(|turn| Some((turn.slot, turn.hold?))).collect()
     }
 
-    /// The orders of an account that wait for a permit, the most urgent first.
+    /// Returns an account's orders that wait for a permit, most urgent first.
     pub fn queue(&self, account: &str) -> Vec<Turn> {
         let Ok(said) = self.catalog.account(account) else { return Vec::new() };
         let (open, mut waiting): (Vec<_>, Vec<_>) =
@@ -118,7 +120,7 @@ impl Fleet {
         self.attempts(account).any(|case| case.record.permit.is_some())
     }
 
-    /// The certificates of an account on whose orders a node works or waits.
+    /// Returns the account's certificates that have an active or queued attempt.
     fn attempts(&self, account: &str) -> impl Iterator<Item = Case<'_>> {
         self.catalog.records.iter().filter_map(move |(slot, record)| {
             let order = record.order.as_ref().filter(|order| order.attempt.is_some())?;
@@ -130,14 +132,15 @@ impl Fleet {
         })
     }
 
-    /// The failure in a record, if the CA of this account caused it.
+    /// Returns the failure in a record, if this account's CA caused it.
     pub(super) fn pause_in<'r>(&self, record: &'r Record, account: &str) -> Option<&'r Trouble> {
         record.trouble.as_ref().filter(|it| {
             it.pause_ms > 0 && it.account.as_deref() == Some(account) && self.is_credible(it.at_ms)
         })
     }
 
-    /// The pause that the CA has caused, and how many orders may be open. After a pause one order goes ahead alone.
+    /// Returns the active pause, if any, and the maximum number of open orders. After a pause, a
+    /// single order goes first.
     fn pause(&self, account: &str) -> (Option<Hold>, usize) {
         let Some((until_ms, words)) = self.pause_of_orders(account) else {
             return (None, OPEN_MAX);
@@ -147,19 +150,21 @@ impl Fleet {
         ((until_ms > self.now_ms).then(|| Hold::Paused(until_ms, words.to_owned())), open_max)
     }
 
-    /// For how long an errand of an account still waits, and the CA's words; `None` where it may go.
+    /// Returns the remaining pause for a request kind of an account and the CA's message, or `None`
+    /// if it may proceed.
     pub fn pause_of(&self, account: &str, errand: Errand) -> Option<(Duration, &str)> {
         let directory = &self.catalog.account(account).ok()?.directory;
         let own = self.catalog.pauses.get(account).and_then(|pauses| pauses.of(errand, directory));
         let own = own.filter(|(at_ms, ..)| self.is_credible(*at_ms));
         let own = own.map(|(_, until_ms, words)| (until_ms, words));
-        // A key that may be stolen is replaced also while orders pause.
+        // A possibly compromised key must be replaceable even while orders are paused.
         let of_orders = self.pause_of_orders(account).filter(|_| errand == Errand::Window);
         let (until_ms, words) = own.max(of_orders).filter(|(until, _)| *until > self.now_ms)?;
         Some((Duration::from_millis(until_ms - self.now_ms), words))
     }
 
-    /// The edit that tells all nodes that the CA has answered an errand with these words, and wants them to wait.
+    /// Returns the edit that records, for all nodes, that the CA asked for a pause of this request
+    /// kind.
     pub fn pausing(
         &self,
         account: &str,
@@ -171,7 +176,8 @@ impl Fleet {
         errand.pausing((account, directory), self.now_ms, wait, words)
     }
 
-    /// When the latest pause ends or has ended that an order of this account met, and the CA's words.
+    /// Returns the end of the latest pause that an order of this account received, and the CA's
+    /// message.
     fn pause_of_orders(&self, account: &str) -> Option<(u64, &str)> {
         let troubles = self.records_of(account).filter_map(|it| self.pause_in(it, account));
         troubles.map(|it| (it.pause_ms.min(it.at_ms + PAUSE_MAX_MS), it.words.as_str())).max()
@@ -183,10 +189,12 @@ impl Fleet {
         })
     }
 
-    /// From when on this node writes the permit of an order that could have had one since `since_ms`; `None` where it
-    /// leaves that to others. `rank` is its [rank](Self::rank) for the account. The clerk goes first, then its
-    /// deputies, and at last each node permits its own orders: a living clerk may run an older version, or have a full
-    /// disk.
+    /// Returns when this node may write the permit of an order that has been eligible since
+    /// `since_ms`, or `None` if it leaves that to others. `rank` is its [rank](Self::rank) for the
+    /// account.
+    ///
+    /// The coordinator goes first, then its standbys, and finally each node permits its own orders,
+    /// because an online coordinator may run an older version or have a full disk.
     pub fn permitting_ms(&self, rank: usize, slot: &Slot, since_ms: u64) -> Option<u64> {
         let order = self.catalog.record(slot).order.as_ref();
         let may = rank <= DEPUTIES || order.is_some_and(|order| order.holder == self.me);
@@ -194,7 +202,7 @@ impl Fleet {
     }
 }
 
-/// What the open orders have taken.
+/// The budget, names and slots taken by open orders.
 struct OpenOrders {
     budget: Budget,
     names: BTreeSet<String>,
@@ -222,7 +230,7 @@ impl OpenOrders {
     }
 }
 
-/// The names that the CA validates: a wildcard is validated at its domain.
+/// Returns the names that the CA validates. A wildcard is validated at its base domain.
 fn hosts<'a>(case: &'a Case) -> impl Iterator<Item = String> + 'a {
     case.names.iter().flatten().map(|name| name.trim_start_matches("*.").to_owned())
 }

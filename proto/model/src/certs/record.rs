@@ -1,7 +1,8 @@
-//! How far a certificate has come, as the replica holds it.
+//! Certificate records: the replicated progress of each certificate.
 //!
-//! `@cert/NAME` is the record of a shared certificate, and `@cert/NAME/NODE` that of one node. What must stay
-//! together across a partition stands in one field. Times are in milliseconds since 1970.
+//! `@cert/NAME` is the record of a shared certificate, and `@cert/NAME/NODE` that of a per-node
+//! one. Values that must stay consistent across a partition share one field. Times are in
+//! milliseconds since the Unix epoch.
 
 use std::collections::BTreeSet;
 
@@ -15,23 +16,23 @@ use serde_json::{Value, json};
 
 use super::{Challenge, Finding, KeyType, Spent};
 
-/// The place of one certificate.
+/// Identifies one certificate: a spec name and, unless shared, a node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Slot {
-    /// The name of its document below `certs/`.
+    /// The name of the spec under `certs/`.
     pub name: String,
-    /// The node whose own it is; `None` for a shared one.
+    /// The owning node, or `None` for a shared certificate.
     pub node: Option<NodeId>,
 }
 
 impl Slot {
-    /// The slot of the same name for another node.
+    /// Returns the slot of the same spec for another node.
     #[must_use]
     pub fn of(&self, node: Option<NodeId>) -> Self {
         Self { name: self.name.clone(), node }
     }
 
-    /// The path of its record.
+    /// Returns the path of the slot's record.
     pub fn path(&self) -> Path {
         let node = self.node.map(|node| format!("/{node}")).unwrap_or_default();
         let path = format!("{}{}{node}", Path::CERT_RECORDS, self.name);
@@ -47,7 +48,7 @@ impl Slot {
         Some(Self { name: name.to_owned(), node }).filter(|slot| slot.path() == *path)
     }
 
-    /// The edit that writes these entries into its record.
+    /// Returns the edit that writes these entries to the slot's record.
     pub fn edit(&self, entries: impl IntoIterator<Item = Entry>) -> (Path, Edit) {
         let fields = entries.into_iter().filter_map(|entry| {
             let Value::Object(tagged) = json!(entry) else { return None };
@@ -58,10 +59,10 @@ impl Slot {
     }
 }
 
-/// A record without keys and chains. A field that cannot be read counts as missing.
+/// A certificate record, without private keys and chains. An unreadable field counts as missing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Record {
-    /// The certificate in force.
+    /// The current certificate.
     pub issued: Option<Issued>,
     /// The key for the next certificate.
     pub next: Option<Key>,
@@ -69,23 +70,23 @@ pub struct Record {
     pub next_by: Option<NodeId>,
     /// The order for the next certificate.
     pub order: Option<Order>,
-    /// The clerk's permit for the present attempt of that order.
+    /// The coordinator's permit for the order's current attempt.
     pub permit: Option<Permit>,
     /// The latest failure since the last certificate.
     pub trouble: Option<Trouble>,
-    /// When the CA wants the certificate in force renewed.
+    /// The CA's renewal window for the current certificate.
     pub window: Option<Window>,
     /// The latest request to revoke a certificate.
     pub revocation: Option<Revocation>,
-    /// The latest pre-flight.
+    /// The results of the latest pre-flight check.
     pub findings: Vec<Finding>,
-    /// What it has cost of the CA's limits.
+    /// The record's usage of the CA's rate limits.
     pub spent: Vec<Spent>,
-    /// When a person last asked for a new certificate.
+    /// When a user last requested a renewal.
     pub renew: u64,
-    /// When a person last asked for another attempt.
+    /// When a user last requested a retry.
     pub retry: u64,
-    /// In the record of a node: what its programs have.
+    /// The deployment status. Only in a node's record.
     pub deployed: Option<Deployed>,
     /// When the record changed last.
     pub changed_ms: u64,
@@ -142,19 +143,19 @@ impl Record {
         }
     }
 
-    /// The serial number of the certificate in force.
+    /// Returns the serial number of the current certificate.
     pub fn serial(&self) -> Option<&str> {
         Some(&self.issued.as_ref()?.leaf.serial)
     }
 
-    /// What became of the request to revoke the certificate in force.
+    /// Returns the outcome of the request to revoke the current certificate.
     pub(super) fn revoked(&self) -> Option<&Outcome> {
         let own = self.revocation.as_ref().filter(|it| Some(it.serial.as_str()) == self.serial());
         own.map(|revocation| &revocation.outcome)
     }
 }
 
-/// The newest certificate, where two sides of a partition wrote one.
+/// Returns the newest certificate among concurrent writes.
 fn newest(document: &Document) -> Option<(Issued, &Value)> {
     let pairs = document.siblings("issued").filter_map(|change| {
         let pair = change.set.get("issued")?;
@@ -164,17 +165,18 @@ fn newest(document: &Document) -> Option<(Issued, &Value)> {
     newest.map(|(issued, material, _)| (issued, material))
 }
 
-/// The key and the chain of a shared certificate. A node keeps those of its own certificate on its disk.
+/// The private key and chain of a shared certificate. Those of a per-node certificate stay on that
+/// node's disk.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Material {
-    /// The private key in PEM, sealed for the named nodes.
+    /// The private key in PEM, sealed for the listed nodes.
     pub key: Option<Envelope>,
     /// The leaf and the certificates that lead to its root, in PEM.
     pub chain: Option<String>,
 }
 
 impl Material {
-    /// What a record holds for the key of this id.
+    /// Returns the material that a record holds for this key ID.
     pub fn of(document: &Document, key: &str) -> Option<Self> {
         let issued = newest(document).filter(|(issued, _)| issued.key.id == key);
         let next = || document.value("next").filter(|pair| pair[0]["id"] == key).map(|it| &it[1]);
@@ -182,50 +184,51 @@ impl Material {
     }
 }
 
-/// What is public of a key.
+/// The public metadata of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Key {
     /// The first half of the SHA-256 of the public key, in hex.
     pub id: String,
-    /// Its type; `None` for an imported key.
+    /// The key type, or `None` for an imported key.
     pub kind: Option<KeyType>,
-    /// The nodes that were given it.
+    /// The nodes that have the private key.
     pub nodes: BTreeSet<NodeId>,
 }
 
-/// What a certificate says.
+/// The details of a leaf certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Leaf {
-    /// Its serial number, in lower-case hex without leading zero bytes.
+    /// The serial number, in lowercase hex without leading zero bytes.
     pub serial: String,
-    /// Its DNS names and IP addresses, sorted.
+    /// The DNS names and IP addresses, sorted.
     pub names: Vec<String>,
-    /// The name of its issuer.
+    /// The issuer's name.
     pub issuer: String,
-    /// When it begins to be valid, in milliseconds since 1970.
+    /// Start of validity, in milliseconds since the Unix epoch.
     pub from_ms: u64,
-    /// When it ends, in milliseconds since 1970.
+    /// Expiry time, in milliseconds since the Unix epoch.
     pub until_ms: u64,
-    /// Its identifier for renewal information (RFC 9773, section 4.1).
+    /// The identifier for ACME renewal information (RFC 9773, section 4.1).
     pub renewal_id: Option<String>,
 }
 
 /// A certificate that was issued.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Issued {
-    /// What it says.
+    /// The certificate's details.
     pub leaf: Leaf,
     /// The hash of the names that were ordered. Some CAs add a name.
     pub ordered: u64,
     /// Its key.
     pub key: Key,
-    /// Where it came from.
+    /// The issuer.
     pub source: Source,
-    /// When it came.
+    /// When the certificate was received.
     pub at_ms: u64,
     /// The request for a renewal that it fulfils ([`Record::renew`]).
     pub fulfils: u64,
-    /// How many certificates in a row before it the CA wanted renewed in the first third of their lives.
+    /// Number of consecutive earlier certificates that the CA wanted renewed in the first third of
+    /// their lifetime.
     #[serde(default)]
     pub hurried: u32,
 }
@@ -234,75 +237,75 @@ pub struct Issued {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Source {
-    /// From a CA that speaks ACME.
+    /// An ACME CA.
     Acme {
-        /// The CA's directory.
+        /// The CA's directory URL.
         directory: String,
         /// The name of the account.
         account: String,
-        /// The profile that was asked for.
+        /// The requested profile.
         profile: Option<String>,
     },
-    /// From the Data Center's CA.
+    /// The cluster's internal CA.
     Internal {
-        /// Its [generation](super::Authority::generation).
+        /// The CA's [generation](super::Authority::generation).
         generation: u64,
-        /// The lifetime that was set, in seconds.
+        /// The configured lifetime, in seconds.
         lifetime: u64,
     },
-    /// From a person.
+    /// Imported by a user.
     Imported,
 }
 
 /// An order at a CA. Each step is committed before the next one begins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
-    /// The node that works on it.
+    /// The node that processes the order.
     pub holder: NodeId,
-    /// A random number for the present attempt; `None` between attempts.
+    /// A random ID of the current attempt, or `None` between attempts.
     pub attempt: Option<u64>,
-    /// The latest step that is done.
+    /// The last completed step.
     pub step: Step,
-    /// When that was.
+    /// When that step was completed.
     pub at_ms: u64,
-    /// The hash of its names, its source and its key. An order for something else is not resumed.
+    /// The hash of the names, source and key. An order is resumed only if it still matches.
     pub subject: u64,
-    /// The serial number of the certificate in force when it began.
+    /// The serial number of the certificate that was current when the order began.
     pub replaces: Option<String>,
-    /// Its URL at the CA.
+    /// The order's URL at the CA.
     pub url: Option<String>,
     /// The challenges that may be published, so that any node can withdraw them.
     pub challenges: Vec<Challenge>,
 }
 
-/// The steps to a certificate, in their order.
+/// The steps of issuing a certificate, in order.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum Step {
-    /// The key is committed.
+    /// The private key has been generated and stored.
     Key,
-    /// The intent to order is committed.
+    /// The order is queued.
     Queued,
-    /// The budget has allowed the order.
+    /// The rate limits allow the order.
     Permitted,
     /// The CA has opened the order.
     Ordered,
-    /// The challenges are known.
+    /// The CA's challenges have been received.
     Challenged,
-    /// They are published, and the pre-flight is over.
+    /// The challenges are published, and the pre-flight check is finished.
     Checked,
     /// The CA has validated all names.
     Validated,
-    /// The CA has signed, and the chain is committed.
+    /// The CA has signed the certificate, and the chain is stored.
     Issued,
-    /// All its nodes serve it.
+    /// All of the certificate's nodes serve it.
     Deployed,
 }
 
 impl Step {
-    /// All steps, in their order.
+    /// All steps, in order.
     pub const ALL: [Self; 9] = [
         Self::Key,
         Self::Queued,
@@ -316,19 +319,19 @@ impl Step {
     ];
 }
 
-/// The clerk's word that an attempt fits into the budget.
+/// The coordinator's confirmation that an attempt fits the rate limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permit {
     /// The attempt.
     pub attempt: u64,
-    /// When it was given.
+    /// When the permit was granted.
     pub at_ms: u64,
 }
 
 /// A failed attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trouble {
-    /// What failed, with the CA's own words.
+    /// The error message, including the CA's own.
     pub words: String,
     /// How many attempts have failed in a row.
     pub count: u32,
@@ -336,59 +339,59 @@ pub struct Trouble {
     pub at_ms: u64,
     /// When the next one is due.
     pub retry_ms: u64,
-    /// Until when the CA is left alone; 0 where the CA was not the cause.
+    /// End of the pause requested by the CA, or 0 if the CA was not the cause.
     pub pause_ms: u64,
-    /// The account that it failed with.
+    /// The account used.
     pub account: Option<String>,
-    /// The hash of the settings that it failed with. Other settings are tried at once.
+    /// The hash of the settings used. If they change, the order is retried immediately.
     pub basis: u64,
-    /// The serial number of the certificate in force then.
+    /// The serial number of the certificate that was current at the time.
     pub after: Option<String>,
 }
 
-/// The time in which the CA wants a certificate renewed (RFC 9773, section 4.2).
+/// The CA's suggested renewal window (RFC 9773, section 4.2).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Window {
-    /// The certificate.
+    /// The certificate's serial number.
     pub serial: String,
-    /// When it opens.
+    /// Start of the window.
     pub from_ms: u64,
-    /// When it closes.
+    /// End of the window.
     pub until_ms: u64,
 }
 
-/// A person's request to revoke a certificate.
+/// A user's request to revoke a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
-    /// The certificate.
+    /// The certificate's serial number.
     pub serial: String,
-    /// The code of the reason (RFC 5280, section 5.3.1).
+    /// The reason code (RFC 5280, section 5.3.1).
     pub reason: u8,
-    /// What became of the request.
+    /// The outcome of the request.
     pub outcome: Outcome,
 }
 
-/// What became of a request.
+/// The outcome of a revocation request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
-    /// Nothing yet.
+    /// Still pending.
     Asked,
-    /// It is done.
+    /// Completed.
     Done,
-    /// It failed, for this reason.
+    /// Failed, with the reason.
     Failed(String),
 }
 
-/// What the programs of one node have.
+/// The status of deploying a certificate to the services on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deployed {
     /// The serial number that was deployed last.
     pub serial: Option<String>,
-    /// The hash of what was tried last: a certificate, and where it goes.
+    /// The hash of the certificate and target of the last deployment attempt.
     pub subject: u64,
     /// As in [`Trouble`].
     pub basis: u64,
-    /// Why that failed.
+    /// The error of that attempt, if it failed.
     pub fault: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! A certificate as the settings want it.
+//! Certificate specs: the desired state, as configured in the settings.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,47 +10,47 @@ use serde::{Deserialize, Serialize};
 
 use super::Authority;
 
-/// Stands for the name of the node in a name, and for each of its addresses.
+/// Placeholders for the node's name, and for each of its addresses.
 const NODE: &str = "{node}";
 const ADDRESS: &str = "{address}";
 
-/// How many names a certificate may have, as at Let's Encrypt.
+/// Maximum number of names per certificate, as at Let's Encrypt.
 const NAMES_MAX: usize = 100;
 
-/// A document below `certs/`.
+/// A certificate spec: a document under `certs/`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Spec {
-    /// Who signs it.
+    /// The issuer.
     #[serde(flatten)]
     pub issuer: Issuer,
-    /// Its names, with placeholders.
+    /// The names, which may contain placeholders.
     #[serde(default)]
     pub names: Vec<String>,
-    /// Whether each node has its own.
+    /// Whether the certificate is per node or shared.
     pub shape: Shape,
-    /// The type of its key.
+    /// The key type.
     pub key_type: KeyType,
-    /// Where programs get it.
+    /// Where the certificate is deployed for other services.
     #[serde(flatten)]
     pub files: Files,
-    /// Whether the pages of its nodes use it.
+    /// Whether the nodes' web UI uses the certificate.
     pub web: bool,
-    /// For how long the ordering node may be down before another one goes on, in seconds.
+    /// How long the ordering node may be down before another takes over, in seconds.
     pub takeover: u64,
-    /// The wait after the first failure, in seconds.
+    /// The retry delay after the first failure, in seconds.
     pub retry: u64,
-    /// Whether it is neither ordered nor deployed for now.
+    /// Whether ordering and deployment are suspended.
     pub disable: bool,
-    /// The nodes that it names; `None` for all.
+    /// The nodes that get the certificate, or `None` for all.
     pub nodes: Option<BTreeSet<NodeId>>,
 }
 
-/// Who signs a certificate.
+/// The issuer of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub enum Issuer {
-    /// A CA that speaks ACME.
+    /// An ACME CA.
     Acme {
         /// The name of the account.
         account: String,
@@ -59,24 +59,24 @@ pub enum Issuer {
         /// The CA's profile.
         profile: Option<String>,
     },
-    /// The Data Center's own CA.
+    /// The cluster's internal CA.
     Internal {
         /// How long a leaf is valid, in seconds.
         lifetime: u64,
     },
-    /// A person imports it, and each one after it.
+    /// A user imports the certificate and each renewal.
     Manual,
 }
 
-/// Who has which key.
+/// The scope of a certificate: per node or shared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Shape {
     /// Each node has its own certificate, and its key never leaves it.
     Node,
-    /// The named nodes share one.
+    /// The listed nodes share one certificate and key.
     Shared,
-    /// As `Node`, also for the addresses of the node.
+    /// Like `Node`, and also covers the node's addresses.
     Address,
 }
 
@@ -96,39 +96,39 @@ pub enum KeyType {
     Rsa4096,
 }
 
-/// Where programs get a certificate.
+/// Where and how a certificate is deployed for other services.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Files {
-    /// The folder whose link `current` leads to the files.
+    /// The directory in which the `current` symlink points to the files.
     pub folder: Option<PathBuf>,
-    /// The user that the files belong to.
+    /// The owner of the files.
     pub owner: Option<String>,
-    /// The group that they belong to.
+    /// The group of the files.
     pub group: Option<String>,
-    /// The mode of the files with the key, in octal.
+    /// The mode of the files that contain the private key, in octal.
     pub mode: String,
-    /// Whether what peerage did not write may be replaced.
+    /// Whether to overwrite files that peerage did not write.
     pub adopt: bool,
-    /// The listed command that makes a program load the files.
+    /// The allowlisted command that makes a service reload the files.
     pub reload: Option<String>,
     /// The host and port that must serve the certificate afterwards.
     pub check: Option<String>,
 }
 
 impl Spec {
-    /// Whether a member gets it. A member that is not accepted yet gets no keys.
+    /// Whether a member gets the certificate. Unaccepted members get no keys.
     pub fn is_for(&self, member: &Member, roster: &Roster) -> bool {
         self.nodes.as_ref().is_none_or(|nodes| nodes.contains(&member.id))
             && member.is_current()
             && roster.why_unaccepted(member).is_none()
     }
 
-    /// The members that get it.
+    /// Returns the members that get the certificate.
     pub fn members<'a>(&'a self, roster: &'a Roster) -> impl Iterator<Item = &'a Member> {
         roster.current().filter(|member| self.is_for(member, roster))
     }
 
-    /// The name of its account, if a CA that speaks ACME signs it.
+    /// Returns the account name, if the issuer is an ACME CA.
     pub fn account(&self) -> Option<&str> {
         match &self.issuer {
             Issuer::Acme { account, .. } => Some(account),
@@ -136,11 +136,11 @@ impl Spec {
         }
     }
 
-    /// The names in the certificate of a member, or in the shared one, sorted. Names out of placeholders that the
-    /// issuer cannot sign for are left out.
+    /// Returns the sorted names for a member's certificate, or for the shared one. Names expanded
+    /// from placeholders are omitted if the issuer cannot sign them.
     ///
     /// # Errors
-    /// Why no certificate can have these names, in words.
+    /// A message if the names are invalid.
     pub fn names_of(
         &self,
         member: Option<&Member>,

@@ -1,4 +1,4 @@
-//! The rules of certificates, on one replica that each node looks at.
+//! Tests of the certificate logic, on one replica that all nodes share.
 
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ fn renewals_spread_over_the_window_and_a_wrong_window_does_no_harm() {
     assert!(by(u64::MAX, u64::MAX) < leaf.until_ms);
 }
 
-/// Such a CA once caused an order every two hours, for ever.
+/// Without backoff, such a CA causes an order every two hours indefinitely.
 #[test]
 fn a_ca_whose_window_is_always_past_gets_few_orders_and_is_believed_again_later() {
     let mut world = World::of(1);
@@ -254,7 +254,7 @@ fn the_own_ca_signs_below_its_domains_and_inside_its_networks() {
 }
 
 impl World {
-    /// The present nodes that have a duty.
+    /// Returns the online nodes that have an action to take.
     fn busy(&self, slot: &Slot) -> Vec<u8> {
         let rests = |n| matches!(self.seen_by(n).case(slot).unwrap().duty(), Duty::Rest(_));
         (1..=self.nodes).filter(|n| !self.away.contains_key(&node(*n)) && !rests(*n)).collect()
@@ -267,7 +267,7 @@ impl World {
         self.record(slot, [Entry::Next(Some(key(&case)), Material::default()), order]);
     }
 
-    /// Does what the clerk does, and answers with the slots that got a permit.
+    /// Acts as the coordinator, and returns the slots that got a permit.
     fn permit(&mut self) -> Vec<Slot> {
         let free = self.seen_by(1).queue("main").into_iter().filter(|turn| turn.hold.is_none());
         let permitted = free.map(|Turn { slot, attempt, .. }| {

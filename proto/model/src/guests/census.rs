@@ -1,7 +1,7 @@
-//! What the engines of this node have told, put together.
+//! Collects the reports of this node's engines into one inventory.
 //!
-//! An engine that stops answering keeps its last list, with the time at which that was last true. So guests do not
-//! vanish when somebody needs them most.
+//! If an engine stops responding, its last list is kept with the time at which it was last
+//! confirmed, so that guests do not vanish during an outage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,38 +13,39 @@ use super::engine::{Engine, Health, Source, SourceStatus};
 use super::guest::{Guest, GuestKey, State};
 use super::inventory::{GUESTS_MAX, Inventory, SOURCES_MAX};
 
-/// How many containers of units are remembered, of each source.
+/// Maximum number of systemd-managed containers remembered per source.
 const UNITS_MAX: usize = 500;
 
-/// How large the guests of an inventory may be together, in bytes. With their loads they fit into one frame.
+/// Maximum encoded size of an inventory's guests, in bytes. Together with their load samples they
+/// fit in one frame.
 const GUESTS_BYTES_MAX: usize = 1024 * 1024;
 
 const TOO_MANY: &str =
     "this node has more guests than it can list, and some of this engine are left out";
 
-/// What the task of one engine tells.
+/// A report from the task that watches one engine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Report {
-    /// These are all its guests.
+    /// The engine's complete guest list.
     Listed {
         /// The guests.
         guests: Vec<Guest>,
-        /// Whether the list took long.
+        /// Whether listing was slow.
         is_slow: bool,
     },
-    /// The last report still holds.
+    /// The last report is still valid.
     Unchanged,
-    /// It gives no list.
+    /// The engine returned no list.
     Trouble {
-        /// How it answers.
+        /// The engine's health.
         health: Health,
         /// What is wrong, and what to do.
         why: String,
     },
 }
 
-/// The addresses of a guest as the host sees them, for engines that tell none.
+/// A guest's addresses as observed by the host, for engines that report none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Network {
     /// Its IP addresses.
@@ -53,15 +54,15 @@ pub struct Network {
     pub macs: Vec<String>,
 }
 
-/// The guests of this node.
+/// Collects the guests of this node.
 #[derive(Debug, Default)]
 pub struct Census {
     sources: BTreeMap<Source, Known>,
-    /// The containers that units of systemd run, each as it is shown while its unit is stopped. Most such units remove
-    /// their container when they stop, and it could not be started again without this.
+    /// The containers run by systemd units, as they are shown while the unit is stopped. Most such
+    /// units remove their container on stop, so it could not be started again without this entry.
     units: BTreeMap<GuestKey, Guest>,
-    /// The guests from before the agent started, each with the time at which it was last true. They stand in for the
-    /// list of an engine that is in trouble from the start.
+    /// The guests from before the agent started, each with the time at which it was last confirmed.
+    /// Used for an engine that fails from the start.
     earlier: Vec<(Guest, u64)>,
 }
 
@@ -69,19 +70,19 @@ pub struct Census {
 struct Known {
     status: SourceStatus,
     guests: Vec<Guest>,
-    /// When `guests` were last known to be true.
+    /// When `guests` was last confirmed.
     true_ms: Option<u64>,
 }
 
 impl Census {
-    /// A census that has heard nothing, with the [`units`](Self::units) of an earlier one, and its
+    /// Creates a collector from a previous run's [`units`](Self::units) and
     /// [`last_known`](Inventory::last_known) guests.
     pub fn new(units: Vec<Guest>, earlier: Vec<(Guest, u64)>) -> Self {
         let units = units.into_iter().map(|guest| (guest.full_key(), guest)).collect();
         Self { sources: BTreeMap::new(), units, earlier }
     }
 
-    /// Takes in what a source tells. Answers with whether the inventory may be another now.
+    /// Applies a source's report. Returns whether the inventory may have changed.
     pub fn hear(&mut self, source: Source, report: Report, now_ms: u64) -> bool {
         let status =
             |health, why| SourceStatus { source, health, why, known_ms: None, running: None };
@@ -98,7 +99,7 @@ impl Census {
                     true => status(Health::Slow, "its list takes long".to_owned()),
                     false => status(Health::Ok, String::new()),
                 };
-                // One more than are shown tells that some are left out.
+                // Keep one extra, so that the overflow is detected later.
                 guests.truncate(GUESTS_MAX + 1);
                 let own =
                     |guest| Guest { engine: source.engine, user: source.user, ..guest }.bounded();
@@ -125,29 +126,29 @@ impl Census {
         true
     }
 
-    /// Notes how many guests run of each source that cannot be asked.
+    /// Records the number of running guests of each source that cannot be queried.
     pub fn count_unasked(&mut self, running: impl Fn(Source) -> Option<u32>) {
         for Known { status, .. } in self.sources.values_mut() {
             status.running = running(status.source).filter(|_| status.health.is_unasked());
         }
     }
 
-    /// Forgets an engine that is not installed any more, or whose user has signed out.
+    /// Removes an engine that is no longer installed, or whose user has logged out.
     pub fn forget(&mut self, source: Source) {
         self.sources.remove(&source);
     }
 
-    /// The containers that units of systemd run.
+    /// Returns the containers run by systemd units.
     pub fn units(&self) -> impl Iterator<Item = &Guest> {
         self.units.values()
     }
 
-    /// Forgets the container of a unit that does not exist any more.
+    /// Removes the container of a unit that no longer exists.
     pub fn forget_unit(&mut self, key: &GuestKey) {
         self.units.remove(key);
     }
 
-    /// The inventory, without what is known of the host itself.
+    /// Builds the inventory, without the host's own MAC addresses and machine ID.
     pub fn inventory(&self, networks: &BTreeMap<GuestKey, Network>) -> Inventory {
         let listed = self.sources.values().flat_map(|known| &known.guests);
         let (bare, others): (Vec<&Guest>, Vec<&Guest>) =
@@ -169,7 +170,7 @@ impl Census {
             }
             guest
         };
-        // Any user can make rootless containers and start a QEMU, so these are the first to be left out.
+        // Any user can create rootless containers and start QEMU, so these are dropped first.
         let mut all: Vec<&Guest> =
             others.iter().copied().chain(self.units().filter(is_missing)).collect();
         all.sort_by_key(|guest| guest.user.is_some());

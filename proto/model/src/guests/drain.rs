@@ -1,4 +1,4 @@
-//! Which guests a drain stops, and in which order.
+//! Plans a node drain: which guests to stop, and in which order.
 
 use std::cmp::Reverse;
 
@@ -6,23 +6,25 @@ use super::engine::{Engine, Health, SourceStatus};
 use super::guest::{Guest, Kind, ManagerKind, State};
 use super::inventory::Inventory;
 
-/// What a drain does with the guests of a node that are not stopped.
+/// What a drain does with a node's running guests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan<'i> {
-    /// The guests that it stops, in this order.
+    /// The guests to stop, in order.
     pub stops: Vec<&'i Guest>,
-    /// The guests that it leaves, each with the reason.
+    /// The guests left running, each with the reason.
     pub leaves: Vec<(&'i Guest, &'static str)>,
-    /// Why guests may run that are in neither list. The node is not drained then.
+    /// Reasons why guests in neither list may be running. If there are any, the node does not count
+    /// as drained.
     pub unseen: Vec<String>,
 }
 
-/// The plan for a node. Containers stop before VMs, and of each kind the latest to start stops first: a guest usually
-/// starts after the guests that it needs. They are started again in the opposite order.
+/// Plans the drain of a node. Containers stop before VMs, and within each kind the most recently
+/// started stops first, because a guest usually starts after its dependencies. They are restarted
+/// in reverse order.
 pub fn plan(inventory: &Inventory) -> Plan<'_> {
     let mut plan = Plan::default();
     for guest in inventory.guests.iter().filter(|guest| !guest.state.is_off()) {
-        // Without a look at the container it is not known whether a stop would remove it.
+        // Without inspecting the container, it is unknown whether stopping would remove it.
         let is_uninspected =
             matches!(guest.engine, Engine::Docker | Engine::Podman) && guest.since_ms.is_none();
         match reason_to_leave(guest) {

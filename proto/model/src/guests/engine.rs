@@ -1,4 +1,4 @@
-//! The programs that run guests, and how they answer.
+//! Engines, the programs that run guests, and their health.
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,11 +22,11 @@ pub enum Engine {
     Lxc,
     /// systemd-machined.
     Machined,
-    /// Podman, of root or of a user.
+    /// Podman, rootful or rootless.
     Podman,
     /// Proxmox VE.
     Pve,
-    /// QEMU that no other engine has started.
+    /// A QEMU process that no other engine started.
     Qemu,
     /// An engine that only a newer version knows.
     #[serde(other)]
@@ -46,7 +46,7 @@ impl Engine {
         Self::Qemu,
     ];
 
-    /// Its word in commands, paths and files.
+    /// Returns the name used in commands, paths and files.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Docker => "docker",
@@ -85,7 +85,7 @@ impl fmt::Display for Engine {
 pub struct Source {
     /// The engine.
     pub engine: Engine,
-    /// The user of the host whose own engine it is.
+    /// The local user of a rootless engine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<u32>,
 }
@@ -105,31 +105,31 @@ impl fmt::Display for Source {
     }
 }
 
-/// How an engine answers.
+/// The health of an engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
-    /// It answers, or it sleeps and nothing has changed.
+    /// The engine responds, or is idle with nothing changed.
     Ok,
-    /// It takes longer than 5 s for its list.
+    /// Listing guests takes longer than 5 s.
     Slow,
-    /// The agent may not ask it.
+    /// The agent has no permission to query the engine.
     Denied,
-    /// It does not answer.
+    /// The engine does not respond.
     Hung,
-    /// It does not run.
+    /// The engine is not running.
     Absent,
-    /// It answers with an error, or with something that makes no sense.
+    /// The engine returned an error or an invalid response.
     #[serde(other)]
     Failed,
 }
 
 impl Health {
-    /// All that there are.
+    /// All values.
     pub const ALL: [Self; 6] =
         [Self::Ok, Self::Slow, Self::Denied, Self::Hung, Self::Absent, Self::Failed];
 
-    /// Its word.
+    /// Returns the lowercase name.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -141,32 +141,32 @@ impl Health {
         }
     }
 
-    /// Whether the engine cannot be asked at all. Its guests may run all the same.
+    /// Whether the engine cannot be queried at all. Its guests may still be running.
     pub const fn is_unasked(self) -> bool {
         matches!(self, Self::Denied | Self::Absent)
     }
 
-    /// Whether it needs a person. An engine is denied or absent by somebody's choice.
+    /// Whether an operator must intervene. `Denied` and `Absent` are assumed to be intentional.
     pub const fn is_fault(self) -> bool {
         matches!(self, Self::Hung | Self::Failed)
     }
 }
 
-/// How a source stands.
+/// The status of a source.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceStatus {
-    /// Which.
+    /// The source.
     pub source: Source,
-    /// How it answers.
+    /// The engine's health.
     pub health: Health,
-    /// What is wrong, and what to do; empty where nothing is.
+    /// What is wrong and what to do. Empty if healthy.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub why: String,
-    /// When its guests were last known to be as they are listed, in milliseconds since 1970. `None` while it is well,
-    /// and where it never answered.
+    /// When the listed guests were last confirmed, in milliseconds since the Unix epoch. `None`
+    /// while the engine is healthy, or if it never responded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub known_ms: Option<u64>,
-    /// How many guests run by their control groups, where the engine cannot be asked.
+    /// The number of running guests according to cgroups, if the engine cannot be queried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub running: Option<u32>,
 }

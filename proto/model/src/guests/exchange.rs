@@ -1,5 +1,5 @@
-//! What nodes ask each other about guests: one question and one answer on a stream of the kind
-//! [`Guests`](StreamKind::Guests).
+//! The guest RPC between nodes: one request and one response on a [`Guests`](StreamKind::Guests)
+//! stream.
 
 use peerage_cluster::wire::StreamKind;
 use peerage_types::codec::{self, DecodeError};
@@ -10,121 +10,124 @@ use serde::{Deserialize, Serialize};
 use super::guest::{GuestKey, tame};
 use super::inventory::{Delta, Inventory, Signed};
 
-/// How many samples of its load a guest has.
+/// Maximum number of load samples per guest.
 pub const SAMPLES_MAX: usize = 40;
 
-/// How many of the latest events of a guest are told.
+/// Maximum number of recent events reported per guest.
 pub const HISTORY_MAX: usize = 20;
 
-/// How long the words of an event may be, in bytes.
+/// Maximum length of an event message, in bytes.
 const MESSAGE_BYTES_MAX: usize = 600;
 
-/// A question.
+/// A guest RPC request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Question {
-    /// What are your guests? With `waits`, the answer comes when there is news, or after half a minute. So a node that
-    /// asks again and again has a subscription, which ends when it stops asking.
+    /// Requests the peer's inventory. With `waits` it is a long poll, which returns on a change or
+    /// after half a minute. Repeating it acts as a subscription.
     Look {
-        /// The digest of the inventory that the asking node has.
+        /// The digest of the inventory that the requester has.
         digest: Option<u64>,
-        /// The number of the loads that it has.
+        /// The sequence number of the load sample that the requester has.
         sample: u64,
-        /// Whether to wait for news.
+        /// Whether to wait for a change.
         waits: bool,
     },
-    /// What is the history of this guest of yours?
+    /// Requests the history of one of the peer's guests.
     Detail(GuestKey),
-    /// Keep this inventory.
+    /// Asks the peer to store a copy of an inventory.
     Keep {
-        /// The inventory, of the asking node or of a dead one.
+        /// The inventory of the requester, or of a dead node.
         inventory: Box<Signed>,
-        /// How many milliseconds ago its node last said that it holds.
+        /// Milliseconds since its node last confirmed it.
         age_ms: u64,
     },
-    /// Do you still keep this inventory? Asked by its own node, it also says that the inventory still holds.
+    /// Asks whether the peer still stores an inventory. If sent by its own node, it also confirms
+    /// that the inventory is current.
     Renew {
-        /// Whose.
+        /// The inventory's node.
         node: NodeId,
-        /// Its digest.
+        /// The inventory's digest.
         digest: u64,
     },
-    /// Which inventory of this node do you keep?
+    /// Requests the stored copy of a node's inventory.
     Recall(NodeId),
 }
 
-/// An answer.
+/// A guest RPC response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// To [`Question::Look`].
+    /// The response to [`Question::Look`].
     Seen {
-        /// The digest of the inventory now.
+        /// The digest of the current inventory.
         digest: u64,
-        /// What makes that inventory of the one that the asking node has.
+        /// The update from the requester's inventory to the current one.
         update: Update,
-        /// The number of the latest loads.
+        /// The sequence number of the latest load sample.
         sample: u64,
-        /// The loads, in the order of the guests; `None` where the asking node has them.
+        /// The loads, in guest order, or `None` if the requester already has them.
         loads: Option<Vec<Load>>,
     },
-    /// To [`Question::Detail`].
+    /// The response to [`Question::Detail`].
     Detail(Detail),
-    /// To [`Question::Keep`] and [`Question::Renew`]: whether that inventory, or a later one, is kept.
+    /// The response to [`Question::Keep`] and [`Question::Renew`]: whether that inventory, or a
+    /// later one, is stored.
     Keeps(bool),
-    /// To [`Question::Recall`]: the inventory, and how many milliseconds ago its node last said that it holds.
+    /// The response to [`Question::Recall`]: the inventory, and the milliseconds since its node
+    /// last confirmed it.
     Recalled(Option<(Box<Signed>, u64)>),
 }
 
-/// How an inventory has changed.
+/// An update to an inventory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Update {
-    /// Not at all.
+    /// Unchanged.
     Same,
-    /// By this.
+    /// An incremental update.
     Delta(Delta),
-    /// It is this one now.
+    /// A full replacement.
     Whole(Inventory),
 }
 
-/// What a guest uses of its host: processor time in tenths of a percent of one processor, and memory in KiB.
+/// A guest's resource usage: CPU in tenths of a percent of one processor, and memory in KiB.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Load(pub Option<u32>, pub Option<u64>);
 
 impl Load {
-    /// The processor time, in percent of one processor.
+    /// Returns the CPU usage, in percent of one processor.
     pub fn cpu_percent(self) -> Option<f64> {
         self.0.map(|tenths| f64::from(tenths) / 10.0)
     }
 
-    /// The memory, in bytes.
+    /// Returns the memory usage, in bytes.
     pub fn memory_bytes(self) -> Option<u64> {
         self.1.map(|kib| kib.saturating_mul(1024))
     }
 }
 
-/// The history of one guest, as far as its node remembers it.
+/// The recent history of one guest.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Detail {
-    /// Its loads, the oldest first.
+    /// The load samples, oldest first.
     pub samples: Vec<Load>,
-    /// What happened to it, the latest first.
+    /// The events, newest first.
     pub history: Vec<Moment>,
 }
 
-/// Something that happened to a guest.
+/// An event in a guest's history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Moment {
-    /// When, in milliseconds since 1970.
+    /// The time, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// What.
+    /// A description of the event.
     pub message: String,
 }
 
 impl Detail {
-    /// The same within all bounds.
+    /// Truncates the lists and messages to their limits.
     #[must_use]
     pub fn bounded(mut self) -> Self {
         self.samples.truncate(SAMPLES_MAX);
@@ -135,12 +138,12 @@ impl Detail {
 }
 
 impl Question {
-    /// The binary form.
+    /// Encodes the request.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads the binary form.
+    /// Decodes a request.
     ///
     /// # Errors
     /// [`DecodeError`].
@@ -150,12 +153,12 @@ impl Question {
 }
 
 impl Answer {
-    /// The binary form.
+    /// Encodes the response.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads the binary form.
+    /// Decodes a response.
     ///
     /// # Errors
     /// [`DecodeError`].

@@ -1,4 +1,4 @@
-//! One guest, in the same words for all engines.
+//! The engine-independent model of a guest.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -9,19 +9,19 @@ use sha2::{Digest as _, Sha256};
 
 use super::engine::{Engine, Source};
 
-/// How long a name, an id or the name of an image may be, in bytes.
+/// Maximum length of a name, ID or image name, in bytes.
 const TEXT_BYTES_MAX: usize = 255;
 
-/// How long the engine's word for a state, or a tag, may be, in bytes.
+/// Maximum length of an engine's state string or a tag, in bytes.
 const WORD_BYTES_MAX: usize = 64;
 
-/// How many addresses, MAC addresses and tags of a guest are kept, of each.
+/// Maximum length of each of a guest's lists: addresses, MAC addresses and tags.
 const LIST_MAX: usize = 8;
 
 /// The last millisecond of the year 9999.
 const TIME_MAX_MS: u64 = 253_402_300_799_999;
 
-/// What a guest is.
+/// The type of a guest.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
@@ -35,7 +35,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Its word.
+    /// Returns the lowercase name.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Vm => "vm",
@@ -44,31 +44,31 @@ impl Kind {
     }
 }
 
-/// The state of a guest. The engine's own word always stands beside it.
+/// The normalized state of a guest. The engine's own status string is always reported with it.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum State {
-    /// It runs.
+    /// The guest is running.
     Running,
-    /// It is being started.
+    /// The guest is starting.
     Starting,
-    /// It is being stopped.
+    /// The guest is stopping.
     Stopping,
-    /// It does not run.
+    /// The guest is stopped.
     Stopped,
-    /// It keeps its memory, and gets no processor time.
+    /// The guest is paused: it keeps its memory but gets no CPU time.
     Paused,
-    /// It ended by a fault.
+    /// The guest has crashed.
     Crashed,
-    /// The engine's word is new to this version, or nobody can tell now.
+    /// The engine's status is not recognized, or cannot be determined now.
     #[serde(other)]
     Unknown,
 }
 
 impl State {
-    /// All that there are.
+    /// All values.
     pub const ALL: [Self; 7] = [
         Self::Running,
         Self::Starting,
@@ -79,7 +79,7 @@ impl State {
         Self::Unknown,
     ];
 
-    /// Its word.
+    /// Returns the lowercase name.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Running => "running",
@@ -92,7 +92,7 @@ impl State {
         }
     }
 
-    /// Whether the guest has ended.
+    /// Whether the guest is stopped or has crashed.
     pub const fn is_off(self) -> bool {
         matches!(self, Self::Stopped | Self::Crashed)
     }
@@ -104,12 +104,12 @@ impl fmt::Display for State {
     }
 }
 
-/// What starts and stops a guest, beside people.
+/// A program that starts and stops a guest automatically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Manager {
-    /// Which program.
+    /// The type of manager.
     pub kind: ManagerKind,
-    /// What it calls the guest or its group: a unit, a project, a service, a pod, a policy.
+    /// The manager's name for the guest or its group: a unit, project, service, pod or policy.
     pub name: String,
 }
 
@@ -117,30 +117,30 @@ pub struct Manager {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ManagerKind {
-    /// A unit of systemd.
+    /// A systemd unit.
     Systemd,
-    /// A project of Compose.
+    /// A Compose project.
     Compose,
-    /// A service of Docker Swarm.
+    /// A Docker Swarm service.
     Swarm,
-    /// A pod of Kubernetes.
+    /// A Kubernetes pod.
     Kubernetes,
     /// The HA manager of Proxmox VE.
     Ha,
-    /// The engine starts the guest with the host, or after it has ended.
+    /// The engine starts the guest at boot, or restarts it when it exits.
     Autostart,
-    /// One that only a newer version knows.
+    /// A manager that only a newer version knows.
     #[serde(other)]
     Other,
 }
 
 impl Manager {
-    /// A manager of this kind.
+    /// Creates a manager.
     pub fn new(kind: ManagerKind, name: &str) -> Self {
         Self { kind, name: name.to_owned() }
     }
 
-    /// Whether it starts the guest again, here or on another host, when the guest is stopped behind its back.
+    /// Whether the manager restarts the guest, here or on another host, if it is stopped directly.
     pub fn is_orchestrator(&self) -> bool {
         matches!(self.kind, ManagerKind::Swarm | ManagerKind::Kubernetes | ManagerKind::Ha)
     }
@@ -164,7 +164,7 @@ impl fmt::Display for Manager {
     }
 }
 
-/// What tells a guest from all others on its node, and names it in rights and tags.
+/// Identifies a guest on its node, including in permissions and tags.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct GuestKey {
     /// Its engine.
@@ -179,28 +179,30 @@ impl fmt::Display for GuestKey {
     }
 }
 
-/// A VM or a container, as its engine tells it. Its load is no part of it, since that changes all the time.
+/// A VM or container, as reported by its engine. Its load is excluded, because it changes
+/// constantly.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Guest {
     /// Its engine.
     pub engine: Engine,
-    /// The user of the host whose rootless engine runs it.
+    /// The local user whose rootless engine runs the guest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<u32>,
-    /// The engine's id for it.
+    /// The engine's ID for the guest.
     pub id: String,
-    /// Its name. That of a rootless container ends in `@USER`, that in a project of Incus in `@PROJECT`.
+    /// The name. It ends in `@USER` for a rootless container, and in `@PROJECT` in an Incus
+    /// project.
     pub name: String,
-    /// What it is.
+    /// Whether it is a VM or a container.
     pub kind: Kind,
     /// Its state.
     pub state: State,
-    /// The engine's word for the state.
+    /// The engine's own status string.
     pub word: String,
-    /// Since when it runs, or is stopped, in milliseconds since 1970.
+    /// When the guest last started or stopped, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<u64>,
-    /// Its first process, while it runs.
+    /// The PID of the main process, while running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pid: Option<u32>,
     /// Its IP addresses.
@@ -209,25 +211,25 @@ pub struct Guest {
     /// Its MAC addresses, in the form of [`mac`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub macs: Vec<String>,
-    /// The image that it was made of.
+    /// The image that the guest was created from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// What starts and stops it.
+    /// The program that starts and stops the guest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manager: Option<Manager>,
-    /// The tags that the engine has for it.
+    /// The tags stored in the engine.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tags: Vec<String>,
     /// The [`machine_mark`] of its UUID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<u64>,
-    /// Whether the engine forgets it when it stops, so that it cannot be started again.
+    /// Whether the engine deletes the guest when it stops, so that it cannot be restarted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_transient: bool,
 }
 
 impl Guest {
-    /// A guest of which nothing else is known.
+    /// Creates a guest with all optional fields empty.
     pub fn new(engine: Engine, id: &str, name: &str, kind: Kind, state: State, word: &str) -> Self {
         Self {
             engine,
@@ -249,8 +251,9 @@ impl Guest {
         }
     }
 
-    /// The name of a container, since its id changes when it is made anew; the id of a VM. In Proxmox VE the names of
-    /// containers are not unique, and their ids stay, so there it is the id as well.
+    /// Returns a stable key: the ID of a VM, or the name of a container, whose ID changes when it
+    /// is recreated. Proxmox VE containers use the ID, which is stable there while names are not
+    /// unique.
     pub fn key(&self) -> &str {
         if self.kind == Kind::Container && self.engine != Engine::Pve {
             &self.name
@@ -259,12 +262,12 @@ impl Guest {
         }
     }
 
-    /// Its engine and its [`key`](Self::key).
+    /// Returns the engine and the [`key`](Self::key).
     pub fn full_key(&self) -> GuestKey {
         GuestKey { engine: self.engine, key: self.key().to_owned() }
     }
 
-    /// Its state, with the engine's word where that says more.
+    /// Formats the state, with the engine's status string if that differs.
     pub fn state_in_words(&self) -> String {
         match self.word.eq_ignore_ascii_case(self.state.word()) {
             true => self.state.to_string(),
@@ -272,19 +275,19 @@ impl Guest {
         }
     }
 
-    /// The source that lists it.
+    /// Returns the source that lists this guest.
     pub fn source(&self) -> Source {
         Source { engine: self.engine, user: self.user }
     }
 
-    /// The unit of systemd through which this container is started and stopped.
+    /// Returns the systemd unit that starts and stops this container.
     pub fn unit(&self) -> Option<&str> {
         let manager = self.manager.as_ref().filter(|it| it.kind == ManagerKind::Systemd)?;
         matches!(self.engine, Engine::Docker | Engine::Podman).then_some(&manager.name)
     }
 
-    /// The same within all bounds, and with texts that can stand in a path and on a terminal. An engine may lie, and so
-    /// may another node.
+    /// Applies all size limits, and sanitizes strings for use in paths and terminals. Neither
+    /// engines nor other nodes are trusted.
     #[must_use]
     pub fn bounded(mut self) -> Self {
         for part in [&mut self.id, &mut self.name] {
@@ -307,7 +310,7 @@ impl Guest {
     }
 }
 
-/// Takes from a text what could move a terminal's cursor, and what is beyond so many bytes.
+/// Removes control characters and truncates to `bytes_max`.
 pub(super) fn tame(text: &mut String, bytes_max: usize) {
     text.retain(|c| !c.is_control());
     if text.len() > bytes_max {
@@ -324,7 +327,7 @@ fn tidy<T: Ord>(list: &mut Vec<T>) {
     list.shrink_to_fit();
 }
 
-/// A MAC address in small letters with colons; `None` where the text is none, or only zeros.
+/// Normalizes a MAC address to lowercase with colons. Returns `None` if it is invalid or all zeros.
 pub fn mac(text: &str) -> Option<String> {
     let parts: Vec<&str> = text.split([':', '-']).take(7).collect();
     let is_byte = |part: &&str| part.len() == 2 && part.bytes().all(|b| b.is_ascii_hexdigit());
@@ -332,15 +335,15 @@ pub fn mac(text: &str) -> Option<String> {
     is_mac.then(|| parts.join(":").to_ascii_lowercase())
 }
 
-/// A hash of a UUID or of a machine id, with hyphens or without. The id of a machine is not to be shown
-/// (machine-id(5)). `None` where the text is no such id.
+/// Hashes a UUID or machine ID, with or without hyphens, because a machine ID must not be exposed
+/// (machine-id(5)). Returns `None` if the string is not such an ID.
 pub fn machine_mark(uuid: &str) -> Option<u64> {
     let digits = uuid.trim().replace('-', "").to_ascii_lowercase();
     let is_id = digits.len() == 32 && digits.bytes().all(|b| b.is_ascii_hexdigit());
     (is_id && digits.bytes().any(|b| b != b'0')).then(|| hash(format!("guest {digits}").as_bytes()))
 }
 
-/// A hash that is the same on all nodes and in all versions.
+/// Returns a hash that is stable across nodes and versions.
 pub(super) fn hash(bytes: &[u8]) -> u64 {
     u64::from_be_bytes(*Sha256::digest(bytes).first_chunk().expect("SHA-256 has 32 bytes"))
 }

@@ -1,4 +1,5 @@
-//! All guests of one node: whole, in short, as a difference, and signed for its keepers.
+//! The guest inventory of one node: in full, as a summary, as a delta, and signed for its replica
+//! holders.
 
 use peerage_cluster::wire::StreamKind;
 use peerage_types::codec;
@@ -11,44 +12,44 @@ use serde_bytes::{ByteArray, ByteBuf};
 use super::engine::{Engine, Health, Source, SourceStatus};
 use super::guest::{Guest, GuestKey, Kind, State, hash, mac, tame};
 
-/// How many guests one node lists.
+/// Maximum number of guests per node.
 pub const GUESTS_MAX: usize = 2_000;
 
-/// How many sources one node lists, and how many of its own MAC addresses.
+/// Maximum numbers of sources and of host MAC addresses per node.
 pub(super) const SOURCES_MAX: usize = 48;
 const MACS_MAX: usize = 32;
 
-/// How long the words about a source may be, in bytes.
+/// Maximum length of a source's error message, in bytes.
 const WHY_BYTES_MAX: usize = 400;
 
-/// All guests of one node, and how its engines answer.
+/// All guests of one node, and the health of its engines.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inventory {
-    /// The guests, in the order of their engines and keys. No two have the same.
+    /// The guests, sorted by engine and key, without duplicates.
     pub guests: Vec<Guest>,
     /// The engines that were found.
     pub sources: Vec<SourceStatus>,
-    /// The MAC addresses of the host. They tell whether it is itself a guest of another node.
+    /// The host's MAC addresses, used to detect that it is itself a guest of another node.
     pub macs: Vec<String>,
-    /// The [`machine_mark`](super::machine_mark) of the host, for the same.
+    /// The host's [`machine_mark`](super::machine_mark), for the same purpose.
     pub machine: Option<u64>,
 }
 
-/// What makes one [`Inventory`] of an earlier one.
+/// The difference between two versions of an [`Inventory`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Delta {
-    /// The guests that are new, or differ.
+    /// The added or changed guests.
     changed: Vec<Guest>,
-    /// The guests that are gone.
+    /// The removed guests.
     gone: Vec<GuestKey>,
-    /// All the rest, without guests, where it differs.
+    /// The fields other than the guests, if any changed.
     rest: Option<Inventory>,
 }
 
 impl Inventory {
-    /// The same in its order and within all bounds.
+    /// Sorts and deduplicates the guests, and applies all size limits.
     #[must_use]
     pub fn bounded(mut self) -> Self {
         self.guests.truncate(GUESTS_MAX);
@@ -63,22 +64,23 @@ impl Inventory {
         self
     }
 
-    /// The place of a guest among [`guests`](Self::guests).
+    /// Returns a guest's index in [`guests`](Self::guests).
     pub fn position(&self, engine: Engine, key: &str) -> Option<usize> {
         self.guests.binary_search_by(|guest| order(guest).cmp(&(engine, key))).ok()
     }
 
-    /// The guest with this key.
+    /// Returns the guest with this key.
     pub fn guest(&self, key: &GuestKey) -> Option<&Guest> {
         Some(&self.guests[self.position(key.engine, &key.key)?])
     }
 
-    /// How a source stands.
+    /// Returns the status of a source.
     pub fn status(&self, source: Source) -> Option<&SourceStatus> {
         self.sources.iter().find(|status| status.source == source)
     }
 
-    /// Each guest with the time at which it was last known to be so, for the next start of the agent.
+    /// Returns each guest with the time at which it was last confirmed, to be saved for the agent's
+    /// next start.
     pub fn last_known(&self, now_ms: u64) -> Vec<(Guest, u64)> {
         let true_ms = |guest: &Guest| {
             self.status(guest.source()).and_then(|it| it.known_ms).unwrap_or(now_ms)
@@ -86,13 +88,13 @@ impl Inventory {
         self.guests.iter().map(|guest| (guest.clone(), true_ms(guest))).collect()
     }
 
-    /// A number that differs when the inventory does. Only its own node computes it: another version would leave out
-    /// the fields that it does not know.
+    /// Returns a hash of the inventory. Only its own node computes it, because another version
+    /// would omit unknown fields.
     pub fn digest(&self) -> u64 {
         hash(&codec::encode(self))
     }
 
-    /// Its numbers.
+    /// Returns the guest counts.
     pub fn summary(&self) -> Summary {
         let count = |is: fn(&Guest) -> bool| self.guests.iter().filter(|it| is(it)).count() as u32;
         let unwell = self.sources.iter().filter(|status| status.health != Health::Ok);
@@ -106,7 +108,7 @@ impl Inventory {
         }
     }
 
-    /// What makes this inventory of an earlier one.
+    /// Returns the delta from `before` to this inventory.
     pub fn since(&self, before: &Self) -> Delta {
         let of = |inventory: &Self, guest: &Guest| inventory.position(guest.engine, guest.key());
         let is_same =
@@ -119,7 +121,7 @@ impl Inventory {
         }
     }
 
-    /// The inventory after a delta: `later.since(earlier)` makes `later` of `earlier`.
+    /// Applies a delta. Applying the delta from `earlier` to `later` to `earlier` gives `later`.
     #[must_use]
     pub fn after(&self, Delta { mut changed, gone, rest }: Delta) -> Self {
         let mut stays = vec![true; self.guests.len()];
@@ -143,32 +145,32 @@ fn order(guest: &Guest) -> (Engine, &str) {
     (guest.engine, guest.key())
 }
 
-/// The guests of a node in numbers. It travels as a vital.
+/// The guest counts of a node, distributed with its node metadata.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Summary {
     /// As [`Inventory::digest`].
     #[serde(skip)]
     pub digest: u64,
-    /// How many VMs it has.
+    /// The number of VMs.
     pub vms: u32,
-    /// How many containers it has.
+    /// The number of containers.
     pub containers: u32,
-    /// How many guests run.
+    /// The number of running guests.
     pub running: u32,
-    /// How many guests have crashed.
+    /// The number of crashed guests.
     pub crashed: u32,
-    /// How many of its engines are not ok.
+    /// The number of engines whose health is not `ok`.
     pub unwell_engines: u32,
 }
 
 impl Summary {
-    /// The text of the vital.
+    /// Formats the summary as a node metadata value.
     pub fn write(&self) -> String {
         let Self { digest, vms, containers, running, crashed, unwell_engines } = self;
         format!("{digest:x} {vms} {containers} {running} {crashed} {unwell_engines}")
     }
 
-    /// Reads the text of the vital. What a newer version adds at its end is skipped.
+    /// Parses the node metadata value, ignoring trailing fields from newer versions.
     pub fn read(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         let digest = u64::from_str_radix(words.next()?, 16).ok()?;
@@ -178,17 +180,17 @@ impl Summary {
     }
 }
 
-/// An inventory with the signature of its node, so that a keeper can neither change it nor make one up. It is kept and
-/// passed on as the bytes that were signed.
+/// An inventory signed by its node, so that a replica holder can neither alter nor forge it. It is
+/// stored and forwarded as the signed bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signed {
     /// The node whose inventory it is.
     pub node: NodeId,
-    /// Which of two is the later: the boot number of the node, and a count within that start.
+    /// The revision: the node's boot counter, and a counter within that boot.
     pub edition: (u64, u64),
     /// As [`Inventory::digest`].
     pub digest: u64,
-    /// When it was signed, by the clock of its node, in milliseconds since 1970.
+    /// The signing time by its node's clock, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     bytes: ByteBuf,
     signature: ByteArray<SIGNATURE_LEN>,
@@ -210,14 +212,15 @@ impl Signed {
         signed
     }
 
-    /// The inventory; `None` unless its node signed it for this Data Center.
+    /// Verifies and decodes the inventory. Returns `None` unless its node signed it for this
+    /// cluster.
     pub fn open(&self, datacenter: DataCenterId) -> Option<Inventory> {
         self.node.verify(Domain::Guests, &self.covered(datacenter), &self.signature).ok()?;
         let read = codec::decode(&self.bytes, StreamKind::Guests.frame_bytes_max());
         read.ok().map(Inventory::bounded)
     }
 
-    /// How large the inventory is.
+    /// Returns the size of the encoded inventory, in bytes.
     pub fn size_bytes(&self) -> usize {
         self.bytes.len()
     }

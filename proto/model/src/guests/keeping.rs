@@ -1,8 +1,10 @@
-//! Who keeps the inventory of a node for the time when the node is dead.
+//! Replica placement for guest inventories, so that a node's inventory stays available while the
+//! node is down.
 //!
-//! All nodes rank the living members in the same way for each node (rendezvous hashing: Thaler and Ravishankar, 1998).
-//! A node offers its inventory to the first [`KEEPERS`]. While it is dead, each of them does so in its place. So a keeper
-//! that dies is replaced, and an inventory is lost only if all its keepers die at once.
+//! For each node, all nodes rank the live members identically (rendezvous hashing: Thaler and
+//! Ravishankar, 1998). A node replicates its inventory to the first [`KEEPERS`] members. While it
+//! is down, each replica holder does so on its behalf. A failed holder is therefore replaced, and
+//! an inventory is lost only if all its holders fail at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -14,33 +16,35 @@ use peerage_types::backoff::Backoff;
 use peerage_types::id::NodeId;
 use rand::{Rng, RngExt};
 
-/// How many members keep an inventory.
+/// Number of members that hold a replica of each inventory.
 pub const KEEPERS: usize = 3;
 
-/// How many members are asked for the inventory of a dead node. They are more than keep it, since nodes may see
-/// different members alive.
+/// Number of members queried for the inventory of a dead node. Exceeds the replica count because
+/// nodes may disagree on which members are alive.
 pub const ASKED: usize = 5;
 
-/// How often one keeper is sent one inventory: every 30 s, and a few times at once after a quiet time.
+/// Rate limit for sending one inventory to one holder: once per 30 s, with a small burst.
 const SENDS: Allowance = Allowance { per_second: 1.0 / 30.0, burst: 4.0 };
 
-/// How often a keeper is asked whether it still has an inventory.
+/// Interval between checks that a holder still has an inventory.
 const RENEW_EVERY: Duration = Duration::from_secs(300);
 
-/// How long a keeper that did not take an offer is left alone.
+/// Backoff after a holder fails to accept an offer.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), RENEW_EVERY);
 
-/// Among many members, the first offers wait for a time in this range.
+/// Range of the random delay before the first offers in a large cluster.
 const FIRST_WAIT: Range<Duration> = Duration::from_secs(10)..Duration::from_secs(40);
 
-/// How long a node waits after its start before it offers anything, among so many other members. After a power
-/// cut the members appear one by one, and each keeper that is chosen too early costs a handshake. Up to
-/// [`KEPT_MAX`] members these are few, also where a node keeps fewer connections.
+/// Returns the delay between startup and the first offer, given the number of other members.
+///
+/// After a power failure, members come up one by one, and each holder chosen too early costs a
+/// handshake. With up to [`KEPT_MAX`] members that cost is small, even on a node that keeps fewer
+/// connections.
 pub fn first_wait(others: usize, rng: &mut impl Rng) -> Duration {
     if others > KEPT_MAX { rng.random_range(FIRST_WAIT) } else { Duration::ZERO }
 }
 
-/// The first `count` of these members in the ranking for a node. The node itself is never among them.
+/// Returns the `count` highest-ranked members of `alive` for the node `of`, excluding that node.
 pub fn keepers(of: NodeId, alive: impl IntoIterator<Item = NodeId>, count: usize) -> Vec<NodeId> {
     let ranked = alive.into_iter().filter(|node| *node != of).map(|node| (weight(of, node), node));
     let mut ranked: Vec<(u64, NodeId)> = ranked.collect();
@@ -52,7 +56,8 @@ pub fn keepers(of: NodeId, alive: impl IntoIterator<Item = NodeId>, count: usize
     ranked.into_iter().map(|(_, node)| node).collect()
 }
 
-/// Ids are keys, and so random already. They only need mixing: these are the steps of SplitMix64.
+/// Returns the rendezvous weight. Node ids are public keys and already random, so SplitMix64 mixing
+/// is enough.
 fn weight(of: NodeId, keeper: NodeId) -> u64 {
     let start =
         |node: NodeId| u64::from_be_bytes(*node.0.first_chunk().expect("an id has 32 bytes"));
@@ -62,57 +67,58 @@ fn weight(of: NodeId, keeper: NodeId) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// An inventory that this node holds: its own, or one that it keeps.
+/// An inventory stored on this node: its own, or a replica of another node's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Holding {
-    /// Whose it is.
+    /// The node that the inventory describes.
     pub node: NodeId,
-    /// Its digest.
+    /// The digest of the inventory.
     pub digest: u64,
 }
 
-/// What is to be said to a keeper.
+/// A replication request to send to a replica holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Offer {
-    /// The keeper.
+    /// The replica holder.
     pub to: NodeId,
     /// The inventory.
     pub holding: Holding,
-    /// Whether the inventory itself is sent. Otherwise the keeper is asked whether it has it.
+    /// Whether the full inventory is sent. Otherwise the request only checks that the holder has
+    /// it.
     pub is_whole: bool,
 }
 
-/// What this node has offered to whom.
+/// Tracks which inventories this node has replicated to which members.
 #[derive(Debug)]
 pub struct Keeping {
     me: NodeId,
-    /// By the node whose inventory it is, and the keeper.
+    /// Keyed by (inventory owner, replica holder).
     duties: BTreeMap<(NodeId, NodeId), Duty>,
 }
 
 #[derive(Debug)]
 struct Duty {
-    /// The boot number of the keeper. One that has started anew may have lost what it kept.
+    /// The holder's boot number. A holder that has restarted may have lost its replicas.
     boot: u64,
-    /// The digest that the keeper is believed to have.
+    /// The digest that the holder is believed to have.
     has: Option<u64>,
-    /// When the keeper is asked next.
+    /// Time of the next check or retry.
     next: Duration,
     sends: Bucket,
     failures: u32,
-    /// When something is to be said next; `None` while an offer is under way.
+    /// When the next offer is due; `None` while one is in flight.
     due: Option<Duration>,
     is_under_way: bool,
 }
 
 impl Keeping {
-    /// A node that has offered nothing yet.
+    /// Creates the state of a node that has sent no offers yet.
     pub fn new(me: NodeId) -> Self {
         Self { me, duties: BTreeMap::new() }
     }
 
-    /// What is to be said now. `alive` are the other members that answer, with their boot numbers. Each offer is to be
-    /// [`settle`](Self::settle)d.
+    /// Returns the offers to send now. `alive` maps the other live members to their boot numbers.
+    /// Pass the result of each offer to [`settle`](Self::settle).
     pub fn offers(
         &mut self,
         now: Duration,
@@ -125,7 +131,8 @@ impl Keeping {
             for to in keepers(holding.node, members, KEEPERS) {
                 let Some(&boot) = alive.get(&to) else { continue };
                 wanted.insert((holding.node, to));
-                // A keeper in a dead node's place asks first: the other keepers offer the same.
+                // When acting for a dead node, check before sending: the other holders offer the
+                // same inventory.
                 let has = (holding.node != self.me).then_some(holding.digest);
                 let duty = self.duties.entry((holding.node, to));
                 let duty = duty.or_insert_with(|| Duty::new(boot, has, now));
@@ -141,7 +148,8 @@ impl Keeping {
         offers
     }
 
-    /// Takes in whether a keeper has the inventory after an offer; `None` where it did not answer.
+    /// Records the result of an offer. `keeps` is whether the holder has the inventory, or `None`
+    /// if it did not respond.
     pub fn settle(&mut self, now: Duration, offer: Offer, keeps: Option<bool>) {
         let Some(duty) = self.duties.get_mut(&(offer.holding.node, offer.to)) else { return };
         duty.is_under_way = false;
@@ -158,7 +166,8 @@ impl Keeping {
         }
     }
 
-    /// When [`offers`](Self::offers) has something next, if nothing changes until then.
+    /// Returns when [`offers`](Self::offers) will next return an offer, if nothing changes until
+    /// then.
     pub fn deadline(&self) -> Option<Duration> {
         self.duties.values().filter_map(|duty| duty.due).min()
     }
@@ -170,7 +179,7 @@ impl Duty {
         Self { boot, has, next: now, sends, failures: 0, due: None, is_under_way: false }
     }
 
-    /// Whether something is said now, and if so whether it is the whole inventory.
+    /// Returns `Some` if an offer is due now, with whether it must carry the full inventory.
     fn step(&mut self, now: Duration, digest: u64) -> Option<bool> {
         self.due = None;
         if self.is_under_way {

@@ -1,7 +1,8 @@
-//! What people have decided about nodes and guests: tags, and maintenance. It is a view of the replica.
+//! User-assigned labels on nodes and guests (tags and maintenance state), as a view of the replica.
 //!
-//! `@tags/NODE` and `@tags/NODE/GUEST` have one field for each tag, so tags that are given on two sides of a partition
-//! both stay. `@maintenance/NODE` has the field `state`, and one field for each guest that a drain has stopped.
+//! `@tags/NODE` and `@tags/NODE/GUEST` have one field per tag, so tags added on both sides of a
+//! partition survive the merge. `@maintenance/NODE` has the field `state`, and one field for each
+//! guest that a drain has stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,60 +16,61 @@ use super::engine::Engine;
 use super::guest::{GuestKey, hash, tame};
 use crate::settings::is_tag;
 
-/// How many tags a node or a guest has at most.
+/// Maximum number of tags on a node or guest.
 pub const TAGS_MAX: usize = 32;
 
 const TAGS: &str = "@tags/";
 const MAINTENANCE: &str = "@maintenance/";
 const STATE: &str = "state";
 
-/// How long a tag may be, in bytes.
+/// Maximum length of a tag, in bytes.
 const TAG_BYTES_MAX: usize = 64;
 
-/// How long the reason for a maintenance may be, in bytes.
+/// Maximum length of a maintenance reason, in bytes.
 const REASON_BYTES_MAX: usize = 200;
 
-/// The tags and the maintenances of the Data Center.
+/// The tags and maintenance states of all nodes and guests in the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Marks {
-    /// By node, and by the hash of a guest's key; `None` for the node itself.
+    /// Keyed by node, then by the hash of the guest's key (`None` for the node itself).
     tags: BTreeMap<NodeId, BTreeMap<Option<u64>, Vec<String>>>,
     maintenances: BTreeMap<NodeId, (Maintenance, Vec<Stopped>)>,
 }
 
-/// A node is being worked on: nobody is alarmed about it.
+/// The maintenance state of a node. Alerts about the node are suppressed while it is in
+/// maintenance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Maintenance {
-    /// How far the stopping or starting of its guests has come.
+    /// Progress of stopping or restarting the node's guests.
     pub phase: Phase,
-    /// Since when, in milliseconds since 1970.
+    /// Start time, in milliseconds since 1970.
     pub since_ms: u64,
-    /// Who began it.
+    /// The user who started the maintenance.
     pub by: String,
-    /// Why, in that person's words; may be empty.
+    /// The reason that the user gave; may be empty.
     #[serde(default)]
     pub reason: String,
 }
 
-/// How far a maintenance has come.
+/// The phase of a node's maintenance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// Somebody has set the mark alone.
+    /// The node is marked as in maintenance, without a drain.
     Marked,
-    /// Its guests are being stopped.
+    /// The node's guests are being stopped.
     Draining,
-    /// All guests that a drain stops are stopped.
+    /// The drain has finished stopping guests.
     Drained,
-    /// Its guests are being started again.
+    /// The node's guests are being started again.
     Resuming,
-    /// A drain or a resume failed, or was interrupted. Either can be asked for again.
+    /// A drain or resume failed or was interrupted. Either can be retried.
     #[serde(other)]
     Incomplete,
 }
 
 impl Phase {
-    /// Its word.
+    /// Returns the serialized name of the phase.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Marked => "marked",
@@ -83,11 +85,11 @@ impl Phase {
 /// A guest that a drain has stopped, or was about to stop.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stopped {
-    /// Its place in the order of stopping.
+    /// The guest's position in the shutdown order.
     pub turn: u32,
-    /// Which.
+    /// The guest's key.
     pub guest: GuestKey,
-    /// Its name.
+    /// The guest's name.
     pub name: String,
     /// The user whose rootless engine runs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -95,18 +97,18 @@ pub struct Stopped {
 }
 
 impl Marks {
-    /// Whether the view reads the document at this path.
+    /// Returns whether the view depends on the document at `path`.
     pub fn reads(path: &Path) -> bool {
         path.begins_with(TAGS) || path.begins_with(MAINTENANCE)
     }
 
-    /// Reads the view out of the replica.
+    /// Builds the view from the replica.
     pub fn of(replica: &Replica) -> Self {
         let all = replica.documents(TAGS).chain(replica.documents(MAINTENANCE));
         Self::default().after(replica, all.map(|(path, _)| path))
     }
 
-    /// The view after the documents at these paths have changed.
+    /// Returns a copy of the view, updated for the documents at the `changed` paths.
     #[must_use]
     pub fn after<'p>(&self, replica: &Replica, changed: impl Iterator<Item = &'p Path>) -> Self {
         let mut marks = self.clone();
@@ -116,31 +118,32 @@ impl Marks {
         marks
     }
 
-    /// The tags of a node.
+    /// Returns the tags of a node.
     pub fn tags_of_node(&self, node: &NodeId) -> &[String] {
         self.tags.get(node).and_then(|all| all.get(&None)).map_or(&[], Vec::as_slice)
     }
 
-    /// The tags that were given to a guest here. Its engine may have more.
+    /// Returns the tags assigned to a guest in peerage. Its engine may report more.
     pub fn tags_of_guest(&self, node: &NodeId, engine: Engine, key: &str) -> &[String] {
         let tags = self.tags.get(node).and_then(|all| all.get(&Some(mark(engine, key))));
         tags.map_or(&[], Vec::as_slice)
     }
 
-    /// The maintenance of a node, while it lasts.
+    /// Returns the maintenance state of a node, if it is in maintenance.
     pub fn maintenance(&self, node: &NodeId) -> Option<&Maintenance> {
         self.maintenances.get(node).map(|(maintenance, _)| maintenance)
     }
 
-    /// The guests that a resume of a node starts, in the order in which they were stopped.
+    /// Returns the guests to start when the node resumes, in the order in which they were stopped.
     pub fn stopped(&self, node: &NodeId) -> &[Stopped] {
         self.maintenances.get(node).map_or(&[], |(_, stopped)| stopped)
     }
 
-    /// The edit that gives tags to a node or to a guest of it, and takes others away; `None` where nothing changes.
+    /// Returns the edit that adds and removes tags on a node or one of its guests, or `None` if
+    /// nothing would change.
     ///
     /// # Errors
-    /// A text is no tag, or there would be more than [`TAGS_MAX`].
+    /// A tag is malformed, or there would be more than [`TAGS_MAX`].
     pub fn tagging(
         &self,
         node: &NodeId,
@@ -205,8 +208,8 @@ impl Marks {
 }
 
 impl Maintenance {
-    /// The maintenance in its next phase, as somebody asks for it with a reason that may be empty. One that has begun
-    /// keeps its time and who began it.
+    /// Returns the maintenance state after a transition to `phase`. An ongoing maintenance keeps
+    /// its start time and user, and also its reason if `reason` is empty.
     pub fn in_phase(
         before: Option<Self>,
         phase: Phase,
@@ -226,14 +229,14 @@ impl Maintenance {
         }
     }
 
-    /// The edit that says that a node is in this maintenance.
+    /// Returns the edit that stores this maintenance state for `node`.
     pub fn edit(&self, node: &NodeId) -> (Path, Edit) {
         let mut kept = self.clone();
         tame(&mut kept.reason, REASON_BYTES_MAX);
         (Self::path(node), setting(STATE, json!(kept)))
     }
 
-    /// The edit that ends the maintenance of a node.
+    /// Returns the edit that ends the maintenance of `node`.
     pub fn end(node: &NodeId) -> (Path, Edit) {
         (Self::path(node), Edit { remove: true, ..Edit::default() })
     }
@@ -255,12 +258,13 @@ impl Maintenance {
 }
 
 impl Stopped {
-    /// The edit that notes this guest. It is written before the guest is stopped, so that no crash can lose it.
+    /// Returns the edit that records this guest as stopped. It is written before the guest is
+    /// stopped, so that a crash cannot lose the record.
     pub fn edit(&self, node: &NodeId) -> (Path, Edit) {
         (Maintenance::path(node), setting(&self.field(), json!(self)))
     }
 
-    /// The edit that notes that the guest runs again.
+    /// Returns the edit that removes the record once the guest is running again.
     pub fn end(&self, node: &NodeId) -> (Path, Edit) {
         let unset = Field::named(&self.field()).into_iter().collect();
         (Maintenance::path(node), Edit { unset, ..Edit::default() })
@@ -271,16 +275,17 @@ impl Stopped {
     }
 }
 
-/// Which tags are for administrators alone: `registered-tags` and `user-tag-access` of the setting `options`.
+/// Rules that reserve tags for administrators: `registered-tags` and `user-tag-access` in the
+/// `options` document.
 #[derive(Debug)]
 pub struct TagRules {
     registered: BTreeSet<String>,
-    /// The tags that others may give and take; `None` for all.
+    /// The tags that non-administrators may add and remove; `None` allows all.
     allowed: Option<BTreeSet<String>>,
 }
 
 impl TagRules {
-    /// The rules as they are set.
+    /// Reads the rules from the current settings.
     pub fn of(replica: &Replica, marks: &Marks) -> Self {
         let options = replica.document(&record("options"));
         let field = |name| options.and_then(|it| it.value(name)).cloned().unwrap_or_default();
@@ -300,7 +305,7 @@ impl TagRules {
         Self { registered: list(&field("registered-tags")), allowed }
     }
 
-    /// Whether only an administrator may give or take this tag.
+    /// Returns whether only an administrator may add or remove this tag.
     pub fn reserve(&self, tag: &str) -> bool {
         self.registered.contains(tag) || self.allowed.as_ref().is_some_and(|all| !all.contains(tag))
     }
@@ -310,7 +315,7 @@ fn is_well_formed(tag: &str) -> bool {
     tag.len() <= TAG_BYTES_MAX && is_tag(tag)
 }
 
-/// A key may be long, and have characters that no path has.
+/// Hashes a guest key, which may be long or contain characters that are invalid in a path.
 fn mark(engine: Engine, key: &str) -> u64 {
     hash(format!("{engine}:{key}").as_bytes())
 }

@@ -1,9 +1,10 @@
-//! Guests: the VMs and containers on the nodes, whatever runs them.
+//! Guests: the VMs and containers on the nodes, across all engines.
 //!
-//! Nobody decides which guests there are, so they are no settings. A node takes a [`Census`] of its engines, and
-//! is the only source of its [`Inventory`]. All members get its [`Summary`] as a vital. Only a node on which somebody
-//! looks asks for the inventory itself ([`Question`]), and three keepers hold a signed copy for the time when the
-//! node is dead ([`Keeping`]). What people decide, tags and maintenance, is in the replica ([`Marks`]).
+//! Guests are observed, not configured, so they are not settings. Each node collects them from its
+//! engines ([`Census`]) and is the only source of its [`Inventory`]. Its [`Summary`] is gossiped to
+//! all members as node metadata. The full inventory is fetched on demand ([`Question`]), and three
+//! replica holders keep a signed copy in case the node dies ([`Keeping`]). User decisions, such as
+//! tags and maintenance mode, are stored in the replica ([`Marks`]).
 
 mod census;
 mod drain;

@@ -1,4 +1,4 @@
-//! Which members are themselves guests of other members.
+//! Detects nested nodes: members that run as guests of other members.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +7,16 @@ use peerage_types::id::NodeId;
 use super::guest::GuestKey;
 use super::inventory::Inventory;
 
-/// What a guest and the host inside it both know.
+/// An identifier visible both to the hypervisor and to the system inside the guest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Trait<'i> {
     Machine(u64),
     Mac(&'i str),
 }
 
-/// For each member that is a guest: the node on which it runs, and the guest. A member is found by its machine id or by
-/// a MAC address. One that fits several guests is not placed, and no member is placed below itself.
+/// Maps each member that runs as a guest to its host node and guest key. Members are matched by
+/// machine id or MAC address. A member that matches several guests is omitted, and the result has
+/// no cycles.
 pub fn hosts(inventories: &[(NodeId, &Inventory)]) -> BTreeMap<NodeId, (NodeId, GuestKey)> {
     let mut members: BTreeMap<Trait<'_>, Vec<NodeId>> = BTreeMap::new();
     for (node, inventory) in inventories {
@@ -26,7 +27,8 @@ pub fn hosts(inventories: &[(NodeId, &Inventory)]) -> BTreeMap<NodeId, (NodeId, 
     let mut fitting: BTreeMap<NodeId, Vec<(NodeId, GuestKey)>> = BTreeMap::new();
     for (host, inventory) in inventories {
         for guest in &inventory.guests {
-            // What several members have tells nothing: Docker gives the same MAC address on each host.
+            // Ignore identifiers shared by several members: Docker assigns the same MAC address on
+            // every host.
             let found = traits(guest.machine, &guest.macs).filter_map(|known| members.get(&known));
             let member = found.filter(|all| all.len() == 1).map(|all| all[0]).find(|it| it != host);
             if let Some(member) = member {

@@ -1,4 +1,4 @@
-//! Starting and stopping guests: what can be asked of which, and when it is done.
+//! Guest power actions: which actions are valid in which state, and how to detect their completion.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,45 +9,45 @@ use serde::{Deserialize, Serialize};
 use super::engine::{Engine, Source};
 use super::guest::{Guest, Manager, State};
 
-/// How long a guest is waited for, unless the caller says otherwise.
+/// Default timeout for a power action.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// How long a guest is waited for at most.
+/// Maximum timeout for a power action.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(3600);
 
-/// The exit code of a container that SIGKILL has ended, as the engine's word tells it.
+/// Suffix of the engine's status string for a container terminated by SIGKILL (its exit code).
 const KILLED: &str = "(137)";
 
-/// What can be done to a guest.
+/// A power action on a guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Action {
-    /// Start it.
+    /// Start the guest.
     Start,
-    /// Ask it to shut down.
+    /// Shut the guest down gracefully.
     Stop,
-    /// Ask it to shut down and start again.
+    /// Reboot the guest gracefully.
     Restart,
-    /// End it at once. What it has not written is lost.
+    /// Force the guest to stop immediately. Unsaved data is lost.
     Kill,
-    /// Give it no more processor time.
+    /// Pause the guest, so that it gets no CPU time.
     Pause,
-    /// Let it go on after a pause.
+    /// Resume a paused guest.
     Resume,
 }
 
-/// What an action needs, for a guest as it is.
+/// The work that an action requires, given the guest's current state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Need {
-    /// The engine must be asked.
+    /// A request must be sent to the engine.
     Engine,
-    /// Nothing: the guest is as the action would leave it.
+    /// The guest is already in the target state.
     Nothing,
-    /// It cannot be done, for this reason.
+    /// The action is not possible, for the given reason.
     Impossible(&'static str),
 }
 
-/// An action for one guest, as its engine is asked for it.
+/// A request to an engine to perform a power action on one guest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
     /// The engine.
@@ -56,36 +56,36 @@ pub struct Order {
     pub id: String,
     /// The name of the guest.
     pub name: String,
-    /// The unit of systemd that the guest names as its own.
+    /// The systemd unit that manages the guest, as declared by the guest.
     pub unit: Option<String>,
-    /// What is to be done.
+    /// The action to perform.
     pub action: Action,
-    /// How many seconds the caller gives the guest; `None` leaves that to the engine.
+    /// Timeout in seconds; `None` uses the engine's default.
     pub timeout_s: Option<u64>,
 }
 
-/// How far an engine has come when it answers an [`Order`].
+/// The state of an action when the engine responds to an [`Order`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Taken {
-    /// It is done.
+    /// The action has completed.
     Done,
-    /// It is done, but the guest did not end in time, so the engine has killed it.
+    /// The guest did not stop in time, so the engine killed it.
     Killed,
-    /// The guest was asked, and may ignore that.
+    /// The request was passed to the guest, which may ignore it.
     Begun,
-    /// The guest was asked, and the engine will not tell whether it has done it.
+    /// The request was passed to the guest, and the engine will not report the result.
     Untold,
-    /// The unit that the order names does not exist any more, nor does the container.
+    /// Neither the systemd unit named in the request nor the container exists any more.
     NoUnit,
 }
 
 impl Action {
-    /// All that there are.
+    /// All actions.
     pub const ALL: [Self; 6] =
         [Self::Start, Self::Stop, Self::Restart, Self::Kill, Self::Pause, Self::Resume];
 
-    /// Its word.
+    /// Returns the serialized name of the action.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Start => "start",
@@ -97,7 +97,7 @@ impl Action {
         }
     }
 
-    /// What the action needs for a guest of this engine in this state.
+    /// Returns what the action requires for a guest of `engine` in `state`.
     pub fn need(self, engine: Engine, state: State) -> Need {
         match (self, engine, state) {
             (_, Engine::Qemu, _) => {
@@ -120,14 +120,15 @@ impl Action {
         }
     }
 
-    /// Whether the engine's list shows that the action has taken effect. `now` is `None` for a guest that is gone.
+    /// Returns whether the engine's guest list shows that the action has taken effect. `now` is
+    /// `None` if the guest no longer exists.
     pub fn is_seen(self, before: &Guest, now: Option<&Guest>) -> bool {
         let Some(now) = now else { return matches!(self, Self::Stop | Self::Kill) };
-        // An engine may leave out the process or the time for a moment.
+        // An engine may briefly omit the pid or the start time.
         let is_anew = now.since_ms.is_some_and(|since| Some(since) > before.since_ms)
             || now.pid.zip(before.pid).is_some_and(|(now, before)| now != before);
         match self {
-            // A guest may end, or be started again, before anybody has looked.
+            // A guest may exit or restart between two polls.
             Self::Start => now.state == State::Running || (now.state.is_off() && is_anew),
             Self::Stop | Self::Kill => {
                 now.state.is_off() || (now.state == State::Running && is_anew)
@@ -138,7 +139,8 @@ impl Action {
         }
     }
 
-    /// What the action does to this guest, for whoever is about to ask for it. It tells where a stop becomes a kill.
+    /// Describes what the action will do to this guest, for display before it is requested.
+    /// Mentions when a stop escalates to a kill.
     pub fn effect(self, guest: &Guest) -> String {
         let engine = guest.engine;
         let effect = match (self, guest.unit(), engine) {
@@ -170,7 +172,7 @@ impl Action {
         }
     }
 
-    /// What has become of a guest after the engine has done the action.
+    /// Describes the state of the guest after the engine has performed the action.
     pub fn outcome(self, taken: Taken, before: &Guest, now: Option<&Guest>) -> String {
         let mut words = match now {
             None => format!("it has ended, and {} has removed it", before.engine),
@@ -189,7 +191,7 @@ impl Action {
         words
     }
 
-    /// What follows by itself after the guest was ended.
+    /// Describes what happens automatically after the guest stops, such as a restart or removal.
     fn aftermath(self, guest: &Guest) -> Option<String> {
         let manager = guest.manager.as_ref();
         let comes_back = manager.is_some_and(Manager::is_orchestrator)
@@ -213,7 +215,7 @@ impl fmt::Display for Action {
 }
 
 impl Order {
-    /// The order for an action on this guest.
+    /// Creates the request for `action` on `guest`.
     pub fn new(guest: &Guest, action: Action, timeout: Option<Duration>) -> Self {
         Self {
             source: guest.source(),
@@ -225,7 +227,7 @@ impl Order {
         }
     }
 
-    /// How long the guest is waited for.
+    /// Returns how long to wait for the action to complete.
     pub fn deadline(&self) -> Duration {
         self.timeout_s.map_or(DEADLINE, Duration::from_secs).min(DEADLINE_MAX)
     }

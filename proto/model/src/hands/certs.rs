@@ -1,6 +1,8 @@
-//! What root does for certificates: it deploys their files, and publishes the answers to challenges (RFC 8555, 8).
+//! Privileged certificate operations: deploying files and publishing challenge responses (RFC 8555,
+//! section 8).
 //!
-//! Parts of these requests become file names and the arguments of root's scripts, so each has a narrow alphabet.
+//! Parts of these requests become file names and arguments of scripts run as root, so each is
+//! restricted to a narrow character set.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,25 +10,25 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// How many digits a serial number may have. RFC 5280 allows 40, and not all authorities keep to that.
+/// Maximum number of digits in a serial number. RFC 5280 allows 40, but not all CAs comply.
 const SERIAL_DIGITS_MAX: usize = 128;
 
-/// How long a key and its chain may be together, in bytes.
+/// Maximum combined size of a key and its chain, in bytes.
 const PEM_BYTES_MAX: usize = 256 * 1024;
 
-/// How long a token, a thumbprint or the value of a record may be, in bytes.
+/// Maximum length of a token, thumbprint or record value, in bytes.
 const TOKEN_BYTES_MAX: usize = 200;
 
-/// How long a domain may be, in bytes (RFC 1035).
+/// Maximum length of a domain name, in bytes (RFC 1035).
 const DOMAIN_BYTES_MAX: usize = 253;
 
-/// How long the value of a hook's variable may be, in bytes.
+/// Maximum length of a hook's environment variable value, in bytes.
 const VARIABLE_BYTES_MAX: usize = 16 * 1024;
 
 /// A certificate with its key, as files in `FOLDER/current`.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertFiles {
-    /// Where: a listed folder that may hold secrets, or a folder below one.
+    /// The target directory: an allowlisted directory that may hold secrets, or one below it.
     pub folder: PathBuf,
     /// The serial number of the leaf, in hex.
     pub serial: String,
@@ -34,21 +36,21 @@ pub struct CertFiles {
     pub key: String,
     /// The certificates, as PEM, the leaf first.
     pub chain: String,
-    /// Who may read the files with the key, as `chmod` takes it.
+    /// The permission bits of the files that contain the key, as for `chmod`.
     pub mode: u32,
-    /// The user of the files; root where none is named.
+    /// The owning user; defaults to root.
     pub owner: Option<String>,
-    /// The group of the files; root's where none is named.
+    /// The owning group; defaults to root's group.
     pub group: Option<String>,
     /// Whether a `current` that peerage did not write is moved aside.
     pub adopt: bool,
 }
 
 impl CertFiles {
-    /// Checks the serial number, the mode and the size.
+    /// Validates the serial number, the mode and the size.
     ///
     /// # Errors
-    /// Which of them cannot be used.
+    /// A message that names the invalid value.
     pub fn check(&self) -> Result<(), String> {
         if !is_made_of(&self.serial, SERIAL_DIGITS_MAX, |c| c.is_ascii_hexdigit()) {
             return Err(format!("a serial number has 1 to {SERIAL_DIGITS_MAX} hex digits"));
@@ -75,11 +77,11 @@ impl fmt::Debug for CertFiles {
 /// One value of a TXT record that a hook adds or removes.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnsChange {
-    /// The name of the hook in `hands.toml`.
+    /// The name of the hook in `helper.toml`.
     pub hook: String,
-    /// Whether the value is added; else it is removed.
+    /// Whether the value is added rather than removed.
     pub is_added: bool,
-    /// The domain that is proved, without `*.`.
+    /// The domain being validated, without `*.`.
     pub domain: String,
     /// The name of the record after any alias, without the final dot.
     pub fqdn: String,
@@ -87,15 +89,16 @@ pub struct DnsChange {
     pub token: String,
     /// The value, in base64url.
     pub value: String,
-    /// The data of the plugin, which is secret.
+    /// The plugin's data, passed as environment variables. Secret.
     pub environment: BTreeMap<String, String>,
 }
 
 impl DnsChange {
-    /// Checks that no argument of the hook means anything to a shell, and that the variables are bounded.
+    /// Checks that no hook argument contains shell metacharacters, and that the variables are
+    /// within their size limit.
     ///
     /// # Errors
-    /// Which part cannot be used. The words quote no value of a variable.
+    /// A message that names the invalid part. It never quotes a variable's value.
     pub fn check(&self) -> Result<(), String> {
         let is_label = |label: &str| is_token(label) && !label.starts_with('-');
         for name in [&self.domain, &self.fqdn] {
@@ -122,10 +125,11 @@ impl fmt::Debug for DnsChange {
     }
 }
 
-/// Checks the name and the text of a file in a webroot: it can neither lie elsewhere nor be a page or a script.
+/// Validates the name and contents of a challenge file, so that it can neither escape the webroot
+/// nor be a web page or script.
 ///
 /// # Errors
-/// They are no token and no key authorization.
+/// `token` is not a valid token, or `text` is not a valid key authorization.
 pub fn check_webroot_file(token: &str, text: Option<&str>) -> Result<(), String> {
     match is_token(token) && text.is_none_or(|text| text.splitn(2, '.').all(is_token)) {
         true => Ok(()),

@@ -1,4 +1,5 @@
-//! What the agent asks of its hands, and what they answer: one line of JSON each way on one connection.
+//! The protocol between the agent and its privileged helper: one JSON line in each direction per
+//! connection.
 
 mod certs;
 mod section;
@@ -15,132 +16,137 @@ pub use certs::{CertFiles, DnsChange, check_webroot_file};
 pub use section::Followed;
 pub use storage::{Layout, MOUNT_SECONDS, MountUnit, Storage};
 
-/// How long a request may be, in bytes.
+/// Maximum size of a request, in bytes.
 pub const REQUEST_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// How long an answer may be, in bytes.
+/// Maximum size of a response, in bytes.
 pub const ANSWER_BYTES_MAX: u64 = 64 * 1024;
 
-/// How long a report about guests may be, in bytes.
+/// Maximum size of a guest report, in bytes.
 pub const REPORT_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
-/// A request.
+/// A request to the helper.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
-    /// Run a listed command to its end.
+    /// Run an allowlisted command to completion.
     Run {
-        /// Its name in the list.
+        /// The command's name in the allowlist.
         command: String,
-        /// What it reads on its standard input.
+        /// The command's standard input.
         input: String,
-        /// Whether it may print secrets.
+        /// Whether the output may contain secrets.
         has_secrets: bool,
-        /// The file that it makes a program load. Meanwhile no file stands in that folder that is not judged yet.
+        /// The file that the command makes a program load. While the command runs, that directory
+        /// contains no file that has yet to pass its check.
         #[serde(default)]
         loads: Option<PathBuf>,
     },
-    /// Make a file say something, as a whole.
+    /// Replace the entire contents of a file.
     Write(NewFile),
-    /// Tell whether [`Write`](Self::Write) would change anything.
+    /// Report whether [`Write`](Self::Write) would change anything.
     Compare(NewFile),
-    /// Make the host follow a section of the settings, if root turned that on.
+    /// Apply a settings section to the host, if root has enabled that.
     Follow {
         /// The name of the section.
         section: String,
-        /// What is to be said; nothing takes away what was said before.
+        /// The rendered contents. An empty list removes what was written before.
         texts: Vec<Text>,
-        /// Whether the host took these texts before, so that nothing is to be run if they are there.
+        /// Whether these contents were applied before, so that no command needs to run if they are
+        /// still in place.
         is_known: bool,
     },
-    /// Tell whether root turned storages on.
+    /// Report whether root has enabled storage management.
     Mounts,
-    /// Mount a storage or make its folder, and look whether it answers, if root turned storages on.
+    /// Mount a storage or create its directory, and check that it responds, if root has enabled
+    /// storage management.
     Mount {
-        /// Its name.
+        /// The storage name.
         id: String,
-        /// What its document says.
+        /// The storage's settings.
         storage: Box<Storage>,
     },
-    /// Unmount all storages that were mounted so, but for these.
+    /// Unmount all storages that the helper has mounted, except the given ones.
     Unmount {
-        /// The storages that stay, by name, each with its folder where that is known.
+        /// The storages to keep, by name, each with its mount point if known.
         but: BTreeMap<String, Option<String>>,
     },
-    /// Make `FOLDER/current` lead to the files of a certificate, in one step.
+    /// Atomically point `FOLDER/current` at the files of a certificate.
     Deploy(CertFiles),
-    /// Listen on the port of http-01. The socket comes with the first byte of the answer (`SCM_RIGHTS`).
+    /// Listen on the http-01 port. The socket is passed with the first byte of the response
+    /// (`SCM_RIGHTS`).
     Listen,
     /// Write or remove `ROOT/.well-known/acme-challenge/TOKEN`.
     Webroot {
-        /// A listed webroot.
+        /// An allowlisted webroot.
         root: PathBuf,
         /// The token of the challenge.
         token: String,
         /// The key authorization; `None` removes the file.
         text: Option<String>,
     },
-    /// Add or remove a value of a TXT record by a listed hook.
+    /// Add or remove a TXT record value through an allowlisted hook.
     Dns(DnsChange),
-    /// Tell the guests of a listed engine. After the answer comes one line of JSON for each
-    /// [`Report`](crate::guests::Report), until the agent hangs up.
+    /// Stream the guests of an allowlisted engine. The response is followed by one JSON line per
+    /// [`Report`](crate::guests::Report), until the agent disconnects.
     Guests {
         /// The engine.
         source: Source,
-        /// Where the agent's configuration says that the engine is. Root must have listed the same place.
+        /// The engine's path in the agent's configuration. It must match the path in the allowlist.
         place: Option<PathBuf>,
     },
-    /// Start or stop a guest of a listed engine.
+    /// Start or stop a guest of an allowlisted engine.
     Power {
-        /// What is to be done.
+        /// The action to perform.
         order: Order,
         /// As for [`Guests`](Self::Guests).
         place: Option<PathBuf>,
     },
 }
 
-/// A text with its name.
+/// Named text content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Text {
     /// The name of a file, or of a format.
     pub name: String,
-    /// The text.
+    /// The content.
     pub text: String,
 }
 
-/// A file as it is to be.
+/// The desired state of a file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewFile {
-    /// Where: below a listed folder.
+    /// The path, which must be under an allowlisted directory.
     pub path: PathBuf,
-    /// What it says.
+    /// The file's contents.
     pub text: String,
-    /// Who may read and write it, as `chmod` takes it.
+    /// The permission bits, as for `chmod`.
     pub mode: u32,
-    /// The user it belongs to; root where none is named.
+    /// The owning user; defaults to root.
     pub owner: Option<String>,
-    /// The group it belongs to; root's where none is named.
+    /// The owning group; defaults to root's group.
     pub group: Option<String>,
-    /// Whether secrets of the settings stand in it.
+    /// Whether the file contains secrets from the settings.
     pub has_secrets: bool,
-    /// The listed command that judges it. Where its words name `{file}`, it judges the new file before that takes
-    /// its place. Otherwise it is run right after that, and the old file comes back if it fails.
+    /// The allowlisted command that validates the file. If its arguments contain `{file}`, it
+    /// checks the new file before it is installed. Otherwise it runs right afterwards, and the old
+    /// file is restored if it fails.
     pub check: Option<String>,
 }
 
-/// An answer.
+/// A response from the helper.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// It is done.
+    /// The request succeeded.
     Done {
-        /// For a file: whether it said something else before.
+        /// For a file: whether its previous contents differed.
         changed: bool,
     },
-    /// An engine has taken an order, or has refused it with these words.
+    /// The engine accepted a power request, or rejected it with this message.
     Taken(Result<Taken, String>),
-    /// Root did not turn it on.
+    /// Root has not enabled this feature.
     Off,
-    /// It is not done, and why.
+    /// The request failed, for the given reason.
     Failed(String),
 }

@@ -1,4 +1,5 @@
-//! What a host can follow by itself, if root turns that on, and what its files are to say then.
+//! Built-in host configuration: the settings that a host can apply automatically if root enables
+//! it, and how they are rendered into files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,27 +13,27 @@ use super::Text;
 /// The fields of a document.
 type Fields = BTreeMap<String, Value>;
 
-/// Something that a host can follow.
+/// A kind of host configuration that can be managed from the settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Followed {
-    /// The names of hosts.
+    /// Host names in `/etc/hosts`.
     Hosts,
-    /// The keys of the members' SSH servers.
+    /// The members' SSH host keys.
     KnownHosts,
     /// The addresses of the members, for the firewall.
     Nftables,
-    /// The servers that tell the time.
+    /// NTP servers.
     Time,
-    /// The certificate authorities that are trusted.
+    /// Trusted certificate authorities.
     Trust,
 }
 
 impl Followed {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [Self; 5] =
         [Self::Hosts, Self::KnownHosts, Self::Nftables, Self::Time, Self::Trust];
 
-    /// Its name in `hands.toml`.
+    /// Returns the name used in `helper.toml`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Hosts => "hosts",
@@ -43,7 +44,7 @@ impl Followed {
         }
     }
 
-    /// The section of the settings that it is made of.
+    /// Returns the settings section that this configuration is rendered from.
     pub fn section(self) -> &'static str {
         match self {
             Self::KnownHosts | Self::Nftables => "hosts",
@@ -51,8 +52,8 @@ impl Followed {
         }
     }
 
-    /// What the files of the host are to say, by the documents of the section that are meant for it. No text takes
-    /// away what was said before; `None` leaves it as it is.
+    /// Renders the host's files from the section's documents that apply to it. An empty list
+    /// removes what was written before; `None` leaves it unchanged.
     pub fn texts(self, documents: &BTreeMap<String, Fields>, roster: &Roster) -> Option<Vec<Text>> {
         let text = |name: &str, text: String| Text { name: name.to_owned(), text };
         let only = documents.get(self.section());
@@ -63,7 +64,8 @@ impl Followed {
                 with(self.name()).map(|fields| text("ssh", known_hosts(fields, roster))),
             ),
             Self::Nftables => {
-                // Rules of the host name the sets: without them it would lock the members out, or load no rules.
+                // The host's rules refer to these sets. Removing them would lock out the members or
+                // stop the rules from loading.
                 with(self.name())?;
                 ["filter", "peerage"].map(|table| text(table, nftables(table, roster))).into()
             }
@@ -87,7 +89,8 @@ impl Followed {
     }
 }
 
-/// The lines of `/etc/hosts` (hosts(5)): members with their best addresses, and the names of the document.
+/// Renders lines for `/etc/hosts` (hosts(5)): each member with its preferred addresses, and the
+/// document's entries.
 fn hosts(fields: &Fields, roster: &Roster) -> String {
     let mut lines = BTreeSet::new();
     if fields.get("members").and_then(Value::as_bool).unwrap_or(true) {
@@ -106,7 +109,8 @@ fn hosts(fields: &Fields, roster: &Roster) -> String {
     lines.iter().map(|(names, ip)| format!("{ip} {names}\n")).collect()
 }
 
-/// The lines of `ssh_known_hosts` (sshd(8)). They name no addresses, since any member can claim those of another.
+/// Renders lines for `ssh_known_hosts` (sshd(8)). Addresses are omitted, since any member can claim
+/// another's.
 fn known_hosts(fields: &Fields, roster: &Roster) -> String {
     let line = |member: &Member| {
         Some(format!("{} {}\n", names(member, fields)?.join(","), member.host_key?))
@@ -114,7 +118,7 @@ fn known_hosts(fields: &Fields, roster: &Roster) -> String {
     roster.current().filter_map(line).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// The names of a member as a host, the full one first; `None` where its name is no name of a host.
+/// Returns a member's host names, FQDN first, or `None` if its name is not a valid host name.
 fn names(member: &Member, fields: &Fields) -> Option<Vec<String>> {
     let name = Some(&member.name).filter(|name| is_host(name))?;
     let domain = fields.get("domain").and_then(Value::as_str);
@@ -123,7 +127,7 @@ fn names(member: &Member, fields: &Fields) -> Option<Vec<String>> {
     )
 }
 
-/// A script that replaces two sets of a table in one transaction (nft(8)).
+/// Renders a script that replaces two sets of a table in one transaction (nft(8)).
 fn nftables(table: &str, roster: &Roster) -> String {
     let places = roster.current().flat_map(Member::places);
     let ips: BTreeSet<IpAddr> = places.filter_map(|place| Some(place.ip()?.ip())).collect();
@@ -141,7 +145,8 @@ fn is_host(name: &str) -> bool {
     name.parse::<HostName>().is_ok()
 }
 
-/// A list of hosts; none that could be more than a name in a file.
+/// Returns the servers in the field `list`. Anything but a host name or IP address is dropped, to
+/// prevent injection.
 fn servers<'a>(fields: &'a Fields, list: &str) -> Vec<&'a str> {
     let named = fields.get(list).and_then(Value::as_array).into_iter().flatten();
     named
@@ -150,14 +155,14 @@ fn servers<'a>(fields: &'a Fields, list: &str) -> Vec<&'a str> {
         .collect()
 }
 
-/// As timesyncd.conf(5) wants it.
+/// Renders a timesyncd.conf(5) file.
 fn timesyncd(fields: &Fields) -> String {
     let (ntp, fallback) =
         (servers(fields, "servers").join(" "), servers(fields, "fallback").join(" "));
     format!("[Time]\nNTP={ntp}\nFallbackNTP={fallback}\n")
 }
 
-/// As a file of sources for chrony (chrony.conf(5)).
+/// Renders a sources file for chrony (chrony.conf(5)).
 fn chrony(fields: &Fields) -> String {
     let lines = |list, more| {
         let line = move |server| format!("server {server} iburst{more}\n");

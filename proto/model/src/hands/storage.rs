@@ -1,7 +1,7 @@
-//! Storages of the types nfs, cifs and dir, and the units by which systemd mounts them (systemd.mount(5)).
+//! Storages of type nfs, cifs and dir, and the systemd units that mount them (systemd.mount(5)).
 //!
-//! Root makes a unit out of what settings say, so each part is checked here: none can add a line to the unit, name
-//! a file of the host, or let a program on the share run with the rights of its owner.
+//! The helper generates units from the settings as root, so every part is validated here: no value
+//! can inject a line into the unit, refer to a host file, or enable setuid programs on the share.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,20 +9,20 @@ use std::path::Path;
 use peerage_types::address::bracketed;
 use serde::{Deserialize, Serialize};
 
-/// What the first line of our units begins with. The name of the storage follows.
+/// Prefix of the first line of generated units. The storage name follows.
 const HEAD: &str = "# peerage writes this unit for the document storage/";
 
-/// How long systemd may try to mount or unmount, in seconds.
+/// Timeout for systemd to mount or unmount, in seconds.
 pub const MOUNT_SECONDS: u64 = 30;
 
-/// The options that settings may give, with or without a value (nfs(5), mount.cifs(8), mount(8)).
+/// Allowed mount options, with or without a value (nfs(5), mount.cifs(8), mount(8)).
 const OPTIONS: &str = "ac acdirmax acdirmin acl acregmax acregmin actimeo async cache cto dir_mode echo_interval \
     file_mode forcegid forceuid fsc gid hard intr iocharset local_lock lock lookupcache max_channels mfsymlinks \
     minorversion mountport mountproto multichannel nconnect nfsvers noac noacl noatime nobrl nocto nodev nodfs \
     nodiratime noexec nolock noperm nordirplus noresvport noserverino nosharecache nosuid nounix port proto rdma \
     relatime retrans ro rsize rw seal sec serverino soft softerr softreval sync tcp timeo udp uid vers wsize xprtsec";
 
-/// The folder of each kind of content, as Proxmox VE lays a storage out.
+/// The subdirectory for each content type, following Proxmox VE's storage layout.
 const CONTENT_FOLDERS: [(&str, &str); 7] = [
     ("backup", "dump"),
     ("images", "images"),
@@ -33,13 +33,13 @@ const CONTENT_FOLDERS: [(&str, &str); 7] = [
     ("vztmpl", "template/cache"),
 ];
 
-/// A document below `storage/`, with its secrets open.
+/// A document under `storage/`, with its secrets decrypted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Storage {
-    /// Its folder on the host.
+    /// The storage's directory on the host.
     pub path: String,
-    /// Whether that folder is made where it is missing.
+    /// Whether to create that directory if it is missing.
     pub create_base_path: bool,
     create_subdirs: bool,
     #[serde(default)]
@@ -73,32 +73,33 @@ enum Source {
     },
 }
 
-/// What a host needs for a storage. All of it is checked.
+/// The validated mount unit and directories that a storage needs on a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Layout {
-    /// The folder of the storage, without a slash at its end.
+    /// The storage's directory, without a trailing slash.
     pub path: String,
-    /// The unit that mounts it; `None` for a folder of the host.
+    /// The unit that mounts the storage; `None` for a local directory.
     pub unit: Option<MountUnit>,
-    /// Where something must be mounted before anything is written.
+    /// A path that must be mounted before anything is written.
     pub mount_point: Option<String>,
-    /// The folders that are to be below its own.
+    /// The subdirectories to create.
     pub folders: Vec<String>,
 }
 
 /// A mount unit of systemd.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MountUnit {
-    /// The name of its file.
+    /// The unit's file name.
     pub name: String,
-    /// The text of its file.
+    /// The contents of the unit file.
     pub text: String,
-    /// The text of the file with the user and the password, which only root may read.
+    /// The contents of the credentials file, which only root may read.
     pub credentials: Option<String>,
 }
 
 impl MountUnit {
-    /// The name and the folder of the storage that a unit mounts; `None` for a unit of somebody else.
+    /// Extracts the storage name and mount point from a unit file, or returns `None` if peerage did
+    /// not write it.
     pub fn storage_of(text: &str) -> Option<(&str, &str)> {
         let id = text.lines().next()?.strip_prefix(HEAD)?;
         Some((id, text.lines().find_map(|line| line.strip_prefix("Where="))?))
@@ -106,13 +107,14 @@ impl MountUnit {
 }
 
 impl Storage {
-    /// The types that a host can set up.
+    /// The storage types that a host can set up.
     pub const TYPES: [&str; 3] = ["cifs", "dir", "nfs"];
 
-    /// What a host needs for the storage of this name, with its password in the file `credentials`.
+    /// Returns the host layout of the storage `id`. `credentials` is the path of its credentials
+    /// file.
     ///
     /// # Errors
-    /// Which field cannot be used, and what it may hold. The words quote no password.
+    /// A message that names the invalid field and its allowed values. It never quotes a password.
     pub fn layout(&self, id: &str, credentials: &Path) -> Result<Layout, String> {
         if !is_name(id) {
             return Err(format!("{id:?} is no name of a storage"));
@@ -162,9 +164,10 @@ impl Storage {
                 "{what:.200?} has other characters than letters, digits and / . _ - + @ $"
             ));
         }
-        // The last word on an option counts. With `nofail`, a server that is away does not hold up a boot.
+        // The last occurrence of an option wins. `nofail` keeps an unreachable server from blocking
+        // the boot.
         options.push("nosuid,nodev,_netdev,nofail".to_owned());
-        // systemd replaces variables in the arguments that it gives to mount.
+        // systemd expands variables in the arguments that it passes to mount.
         let (what, options) = (what.replace('$', "$$"), options.join(","));
         let text = format!(
             "{HEAD}{id}\n[Unit]\nDescription=peerage storage {id}\n\n\
@@ -177,7 +180,7 @@ impl Storage {
     }
 }
 
-/// A file of credentials, as mount.cifs(8) reads it.
+/// Renders a credentials file for mount.cifs(8).
 fn signing_in(
     user: &str,
     password: &Option<String>,
@@ -186,7 +189,7 @@ fn signing_in(
     let password = password.as_deref().unwrap_or_default();
     let domain = domain.as_deref().map(|domain| ("domain", domain));
     let line = |(field, value): (&str, &str)| {
-        // mount.cifs hands the user and the domain to the kernel in a list with commas.
+        // mount.cifs passes the user and domain to the kernel in a comma-separated list.
         match value.contains(|c: char| c.is_control() || (c == ',' && field != "password")) {
             true => Err(format!("{field} has a character that mount.cifs does not take")),
             false => Ok(format!("{field}={value}\n")),
@@ -205,7 +208,8 @@ fn option(given: &str) -> Result<String, String> {
     }
 }
 
-/// A path without the slashes at its ends, if all its parts are plain names.
+/// Validates that every segment of `path` is a plain name, and returns it without leading and
+/// trailing slashes.
 fn plain<'p>(field: &str, path: &'p str) -> Result<&'p str, String> {
     let inner = path.trim_matches('/');
     match inner.split('/').all(is_name) {

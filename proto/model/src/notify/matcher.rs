@@ -5,7 +5,7 @@ use serde::Deserialize;
 use super::{Notification, Severity};
 use crate::settings::Condition;
 
-/// How many conditions on fields one matcher may have.
+/// Maximum number of field conditions per matcher.
 const CONDITIONS_MAX: usize = 16;
 
 /// Reads one field of a notification.
@@ -38,10 +38,10 @@ enum Mode {
 }
 
 impl Matcher {
-    /// The same, if it can be used.
+    /// Validates the matcher and returns it.
     ///
     /// # Errors
-    /// It has too many conditions, or one names a field that notifications do not have.
+    /// It has too many conditions, or one refers to a field that notifications do not have.
     pub fn checked(self) -> Result<Self, String> {
         if self.match_field.len() > CONDITIONS_MAX {
             return Err(format!("a matcher has at most {CONDITIONS_MAX} conditions"));
@@ -55,7 +55,8 @@ impl Matcher {
         }
     }
 
-    /// Whether a notification goes to its targets. A matcher without conditions matches all.
+    /// Returns whether the notification should go to this matcher's targets. A matcher without
+    /// conditions matches everything.
     pub fn matches(&self, one: &Notification) -> bool {
         let severities = Some(&self.match_severity).filter(|named| !named.is_empty());
         let by_severity = severities.map(|named| named.contains(&one.severity));

@@ -1,8 +1,8 @@
 //! Notifications: which events go to which targets, and which node sends them.
 //!
-//! Every node that sees an event is a *witness* of it, and keeps it until it hears that the target has it. One node
-//! at a time sends to a target ([`Outbox`]). So an event that all nodes see arrives once as a rule, and at least
-//! once while any witness lives.
+//! Every node that observes an event is a *witness*, and retains the event until it learns that it
+//! was delivered. Only one node at a time sends to a target ([`Outbox`]). An event seen by all
+//! nodes is therefore normally delivered once, and at least once as long as any witness is alive.
 
 mod matcher;
 mod outbox;
@@ -21,28 +21,28 @@ pub use witness::{Witness, is_expected_in_maintenance};
 /// The section of the settings that holds targets and matchers.
 pub const SECTION: &str = "notify/";
 
-/// How long each text of a notification may be, in bytes.
+/// Maximum length of each string in a notification, in bytes.
 const TEXT_BYTES_MAX: usize = 900;
 
-/// How much an event needs a person.
+/// The severity of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// Daily work, such as a change of the settings.
+    /// Routine activity, such as a settings change.
     Info,
-    /// Worth knowing, such as a new member, or the end of a failure.
+    /// Noteworthy, such as a new member or a recovery.
     Notice,
-    /// Somebody should look.
+    /// Needs an administrator's attention.
     Warning,
-    /// A node is down, or its data is at stake.
+    /// A node is down, or its data is at risk.
     Error,
-    /// A severity of a newer version.
+    /// A severity introduced by a newer version.
     #[serde(other)]
     Unknown,
 }
 
 impl Severity {
-    /// Its word in matchers and messages.
+    /// Returns the name used in matchers and messages.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Info => "info",
@@ -54,52 +54,53 @@ impl Severity {
     }
 }
 
-/// Tells whether two witnesses speak of the same event.
+/// Deduplication key that identifies the same event across nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EventId {
-    /// A hash of what happened.
+    /// A hash of the event's content.
     #[serde(rename = "h")]
     hash: u64,
-    /// When it was seen, in seconds since 1970; 0 for an event that cannot happen twice.
+    /// When the event was observed, in seconds since 1970; 0 for an event that cannot recur.
     #[serde(rename = "t")]
     at_s: u64,
 }
 
 impl EventId {
-    /// By how many seconds two witnesses of one event may differ. Clocks that differ more cause duplicates.
+    /// Maximum difference between two nodes' timestamps for one event, in seconds. Larger clock
+    /// skew causes duplicates.
     const APART_S: u64 = 10;
 
     /// The id of a notification that no other node sees, such as a test.
     pub const NONE: Self = Self { hash: 0, at_s: 0 };
 
-    /// All ids that other witnesses may have given to the event.
+    /// Returns the range of ids that other nodes may have assigned to the same event.
     fn alike(self) -> std::ops::RangeInclusive<Self> {
         let at = |at_s| Self { at_s, ..self };
         at(self.at_s.saturating_sub(Self::APART_S))..=at(self.at_s.saturating_add(Self::APART_S))
     }
 }
 
-/// An event on its way to a target.
+/// An event to be delivered to a target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notification {
-    /// Which event it is.
+    /// The event's deduplication key.
     pub id: EventId,
-    /// When the witness saw it, in milliseconds since 1970.
+    /// When the event was observed, in milliseconds since 1970.
     pub at_ms: u64,
-    /// How much it needs a person.
+    /// The event's severity.
     pub severity: Severity,
-    /// The kind of the event, as `peerage events` tells it.
+    /// The event kind, as printed by `peerage events`.
     pub kind: String,
-    /// The name of the node that it is about; empty where there is none.
+    /// The name of the affected node; empty if there is none.
     pub node: String,
-    /// The document that it is about; empty where there is none.
+    /// The path of the affected document; empty if there is none.
     pub path: String,
     /// What happened, in one sentence.
     pub message: String,
 }
 
 impl Notification {
-    /// The same, with each text as one line of bounded length.
+    /// Strips control characters from each string and truncates it to the length limit.
     fn bounded(mut self) -> Self {
         for text in [&mut self.kind, &mut self.node, &mut self.path, &mut self.message] {
             let mut bytes = 0;
@@ -112,7 +113,7 @@ impl Notification {
     }
 }
 
-/// What members tell each other about one target, on a stream of kind [`StreamKind::Notify`].
+/// A message between members about one target, sent on a [`StreamKind::Notify`] stream.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Dispatch {
@@ -120,20 +121,20 @@ pub struct Dispatch {
     pub target: String,
     /// Notifications that the receiver is asked to send.
     pub offered: Vec<Notification>,
-    /// Events that the target has got.
+    /// Events already delivered to the target.
     pub sent: Vec<EventId>,
 }
 
 impl Dispatch {
-    /// The binary form.
+    /// Encodes the message.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads the binary form.
+    /// Decodes a message. Safe on arbitrary input.
     ///
     /// # Errors
-    /// [`DecodeError`], for bytes of any content.
+    /// [`DecodeError`] if the bytes are not a valid message.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, StreamKind::Notify.frame_bytes_max())
     }

@@ -1,9 +1,10 @@
-//! The notifications for one target on one node, and whose turn it is to send them.
+//! The per-target notification queue of one node, and the choice of the node that sends.
 //!
-//! All nodes rank the living members alike for a target (rendezvous hashing; Thaler, Ravishankar: "Using Name-Based
-//! Mappings to Increase Hit Rates", 1998). A witness offers what waits to the first of them, and to the next one
-//! after [`TURN`] without progress. The sender tries once for each offer, and tells all members what arrived. It
-//! keeps nothing that failed, so a target that comes back gets the backlog from one node.
+//! For each target, all nodes rank the live members identically (rendezvous hashing; Thaler,
+//! Ravishankar: "Using Name-Based Mappings to Increase Hit Rates", 1998). A node offers its pending
+//! notifications to the top-ranked member, and fails over to the next after [`TURN`] without
+//! progress. The sender makes one attempt per offer and broadcasts what was delivered. It discards
+//! failed notifications, so a target that recovers receives the backlog from a single node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,73 +15,79 @@ use peerage_types::time::Now;
 use super::witness::hash;
 use super::{EventId, Notification};
 
-/// How long notifications gather, so that those of one cause are one mail.
+/// Batching delay, so that notifications with a common cause go into one mail.
 const GATHER: Duration = Duration::from_secs(1);
 
-/// How often a witness offers what still waits.
+/// Interval at which a node offers its pending notifications again.
 const OFFER_EVERY: Duration = Duration::from_secs(10);
 
-/// After how long without progress the next member takes over.
+/// Time without progress after which the next member takes over as sender.
 pub(super) const TURN: Duration = Duration::from_secs(30);
 
-/// How long a sender takes no offers after a failure: all witnesses make the same one.
+/// Cooldown after a failed send, during which offers are ignored: every node offers the same
+/// notifications.
 const REST: Duration = Duration::from_secs(5);
 
-/// How many notifications wait, and for how long. The oldest are given up.
+/// Maximum number of pending notifications, followed by their maximum age. The oldest are dropped
+/// first.
 pub(super) const WAITING_MAX: usize = 1000;
 const WAITING_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
-/// Once the oldest has waited so long, each second offer has the newest: the target may refuse the oldest for good.
+/// Age of the oldest notification beyond which every second offer carries the newest ones, in case
+/// the target permanently rejects the oldest.
 const STUCK_MS: u64 = 15 * 60 * 1000;
 
-/// How many notifications one offer has, and how many a sender holds of all witnesses.
+/// Maximum number of notifications per offer, followed by the maximum that a sender queues from all
+/// nodes.
 pub(super) const OFFER_MAX: usize = 32;
 const TAKEN_MAX: usize = 256;
 
-/// Of how many events a node remembers that the target has them.
+/// Maximum number of delivered event ids that a node remembers.
 pub(super) const SENT_MAX: usize = 4096;
 
-/// The nodes in the order in which they send to a target.
+/// Returns the nodes in the order in which they act as sender for `target`.
 pub fn ranked(target: &str, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
     let mut nodes = Vec::from_iter(nodes);
     nodes.sort_by_cached_key(|node| hash(&[target.as_bytes(), node.as_bytes()]));
     nodes
 }
 
-/// What the node is to do next.
+/// The next action for the caller to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// Ask this member to send these.
+    /// Ask this member to send these notifications.
     Offer(NodeId, Vec<Notification>),
-    /// Send these, each with its witness, and then call [`Outbox::tried`].
+    /// Send these notifications, each paired with the node that observed it, then call
+    /// [`Outbox::tried`].
     Send(Vec<(NodeId, Notification)>),
 }
 
-/// What one node knows of the notifications for one target.
+/// One node's delivery state for one notification target.
 #[derive(Debug)]
 pub struct Outbox {
     me: NodeId,
-    /// What this node has seen and the target has not got, the oldest first.
+    /// Events observed by this node and not yet delivered, oldest first.
     waiting: VecDeque<Notification>,
-    /// The deaths that this node saw while it reached nobody.
+    /// The `down` events that this node observed while it could reach no other member.
     doubted: BTreeSet<EventId>,
-    /// The place of the sender in the ranking, and when its turn ends.
+    /// The current sender's index in the ranking, and when its turn ends.
     turn: usize,
     turn_ends: Duration,
     next_offer: Duration,
     offers_newest: bool,
-    /// What this node was asked to send.
+    /// Notifications that this node has accepted for sending.
     taken: Vec<(NodeId, Notification)>,
     is_sending: bool,
     rests_until: Duration,
-    /// What the target has got, with whether this node sent it; `order` has the same ids, the oldest first.
+    /// Delivered events, each with whether this node sent it. `order` has the same ids, oldest
+    /// first.
     sent: BTreeMap<EventId, bool>,
     order: VecDeque<EventId>,
     given_up: u64,
 }
 
 impl Outbox {
-    /// The empty outbox of this node.
+    /// Creates an empty outbox for the node `me`.
     pub fn new(me: NodeId) -> Self {
         Self {
             me,
@@ -99,7 +106,7 @@ impl Outbox {
         }
     }
 
-    /// Keeps what this node has seen, until the target has it.
+    /// Queues an event observed by this node until it is delivered.
     pub fn keep(&mut self, notification: Notification, now: Now) {
         if is_among(&self.sent, notification.id) {
             return;
@@ -115,14 +122,15 @@ impl Outbox {
         }
     }
 
-    /// Notes that this node reaches none of several members. It may be cut off itself, and they may be well.
+    /// Marks the pending `down` events as unreliable. Called when this node reaches none of several
+    /// members, since it may be the one that is partitioned.
     pub fn doubt(&mut self) {
         self.doubted =
             self.waiting.iter().filter(|one| one.kind == "down").map(|one| one.id).collect();
     }
 
-    /// Takes back the doubted death of a node that this event tells alive. Answers with whether there was one: then
-    /// the event is no news either.
+    /// Withdraws the unreliable `down` event of a node that `event` reports alive. Returns whether
+    /// there was one, in which case `event` need not be sent either.
     pub fn withdraw(&mut self, event: &Notification) -> bool {
         let before = self.waiting.len();
         if event.kind == "alive" {
@@ -131,7 +139,8 @@ impl Outbox {
         self.waiting.len() < before
     }
 
-    /// Takes the offer of a witness. Answers with those of its events that the target has already.
+    /// Accepts an offer from the node `from`. Returns the ids of the offered events that were
+    /// already delivered.
     pub fn take(&mut self, from: NodeId, offered: Vec<Notification>, now: Now) -> Vec<EventId> {
         let mut known = Vec::new();
         self.taken.retain(|(witness, _)| *witness != from);
@@ -146,12 +155,13 @@ impl Outbox {
         known
     }
 
-    /// Hears from a member that the target has got these events.
+    /// Records that another member has delivered these events.
     pub fn hear(&mut self, sent: &[EventId], now: Now) {
         self.remember(sent, false, now);
     }
 
-    /// Ends a [`Step::Send`]: the target has got these events. All members are to hear of them.
+    /// Completes a [`Step::Send`] with the events that were delivered. The caller must broadcast
+    /// them to all members.
     pub fn tried(&mut self, sent: &[EventId], now: Now) {
         self.is_sending = false;
         self.remember(sent, true, now);
@@ -161,7 +171,8 @@ impl Outbox {
         }
     }
 
-    /// The next thing to do now. `senders` tells the living nodes that may send, [`ranked`].
+    /// Returns the next action, if any. `senders` returns the live nodes that may send, ordered by
+    /// [`ranked`].
     pub fn step(&mut self, now: Now, senders: impl FnOnce() -> Vec<NodeId>) -> Option<Step> {
         if self.deadline().is_some_and(|deadline| deadline <= now.mono) {
             let before = self.waiting.len();
@@ -186,22 +197,23 @@ impl Outbox {
         Some(Step::Send(std::mem::take(&mut self.taken)))
     }
 
-    /// When there is a step though nothing happens, on the clock of [`Now::mono`].
+    /// Returns when the next step is due in the absence of other input, on the [`Now::mono`] clock.
     pub fn deadline(&self) -> Option<Duration> {
         (!self.waiting.is_empty()).then_some(self.next_offer)
     }
 
-    /// What this node has seen and the target has not got, the oldest first.
+    /// Returns the events observed by this node and not yet delivered, oldest first.
     pub fn waiting(&self) -> &VecDeque<Notification> {
         &self.waiting
     }
 
-    /// The events that this node has sent, for a member that was away and sees them only now.
+    /// Returns the events that this node has delivered, for a member that was offline and observes
+    /// them late.
     pub fn sent_here(&self) -> Vec<EventId> {
         self.sent.iter().filter(|(_, is_own)| **is_own).map(|(id, _)| *id).collect()
     }
 
-    /// How many notifications were given up since the last call.
+    /// Returns the number of notifications dropped since the last call.
     pub fn take_given_up(&mut self) -> u64 {
         std::mem::take(&mut self.given_up)
     }
@@ -229,7 +241,7 @@ impl Outbox {
         self.waiting.retain(|one| !is_among(&self.sent, one.id));
         self.taken.retain(|(_, one)| !is_among(&self.sent, one.id));
         if self.waiting.len() < before {
-            // A sender that gets through keeps its turn.
+            // A sender that makes progress keeps its turn.
             self.begin_turn(now.mono + GATHER);
         }
         for oldest in self.order.drain(..self.order.len().saturating_sub(SENT_MAX)) {

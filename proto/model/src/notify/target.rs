@@ -1,4 +1,4 @@
-//! Targets, and what each kind of them is sent.
+//! Notification targets, and the message format of each type.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -10,19 +10,20 @@ use serde_json::{Value, json};
 
 use super::{Notification, Severity};
 
-/// How long the address, the headers and the body of a webhook may become together, in bytes.
+/// Maximum combined size of a webhook's URL, headers and body after template expansion, in bytes.
 const FILLED_BYTES_MAX: usize = 256 * 1024;
 
-/// The last second that RFC 3339 can write.
+/// The latest Unix time that RFC 3339 can represent, in seconds.
 const LAST_S: u64 = 253_402_300_799;
 
-/// A document below `notify/` that is no matcher, with its secrets open.
+/// A notification target: a document under `notify/` other than a matcher, with its secrets
+/// decrypted.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub enum Target {
-    /// Mail by the command `sendmail` that root lists on the node.
+    /// Mail through the `sendmail` command allowlisted on the node.
     Sendmail(Mail),
-    /// Mail by a mail server.
+    /// Mail through an SMTP server.
     Smtp(Smtp),
     /// A Gotify server.
     Gotify(Gotify),
@@ -30,11 +31,11 @@ pub enum Target {
     Webhook(Webhook),
 }
 
-/// Who sends a mail, and who gets it.
+/// The sender and recipients of a mail.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Mail {
-    /// Who gets it.
+    /// The recipient addresses.
     pub mailto: Vec<String>,
     /// The address of the sender.
     pub from_address: Option<String>,
@@ -45,16 +46,16 @@ pub struct Mail {
 /// A mail server.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Smtp {
-    /// Its name or address.
+    /// The server's host name or address.
     pub server: String,
     port: Option<u16>,
     /// How the connection is encrypted.
     pub mode: Security,
-    /// Who signs in.
+    /// The user name for authentication.
     pub username: Option<String>,
     /// The password of that user.
     pub password: Option<String>,
-    /// The mail.
+    /// The sender and recipients.
     #[serde(flatten)]
     pub mail: Mail,
 }
@@ -63,16 +64,16 @@ pub struct Smtp {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Security {
-    /// From the first byte on.
+    /// Implicit TLS.
     Tls,
-    /// After the greeting; a server that does not offer it gets nothing.
+    /// Mandatory STARTTLS: nothing is sent to a server that does not offer it.
     Starttls,
-    /// Not at all.
+    /// No encryption.
     Insecure,
 }
 
 impl Smtp {
-    /// Its port.
+    /// Returns the configured port, or the default for the encryption mode.
     pub fn port(&self) -> u16 {
         self.port.unwrap_or(match self.mode {
             Security::Tls => 465,
@@ -90,7 +91,7 @@ pub struct Gotify {
 }
 
 impl Gotify {
-    /// The request that brings it a letter.
+    /// Builds the HTTP request that delivers a message.
     pub fn request(&self, letter: &Letter) -> WebRequest {
         let priority = match letter.notification.severity {
             Severity::Info => 1,
@@ -119,10 +120,12 @@ pub struct Webhook {
 }
 
 impl Webhook {
-    /// The request that brings it a letter. Without a `body`, all values of the letter are sent as JSON.
+    /// Builds the HTTP request that delivers a message. Without a `body` template, all its values
+    /// are sent as JSON.
     ///
     /// # Errors
-    /// A placeholder is wrong, or the request becomes too long. The words quote no secret.
+    /// A placeholder is invalid, or the request exceeds the size limit. The error never quotes a
+    /// secret.
     pub fn request(&self, letter: &Letter) -> Result<WebRequest, String> {
         let (values, mut room) = (letter.values(), FILLED_BYTES_MAX);
         let mut filled = |text: &str| self.filled(text, &values, &mut room);
@@ -141,7 +144,8 @@ impl Webhook {
         Ok(request)
     }
 
-    /// A text with values in place of `{{ NAME }}`, `{{ NAME|tojson }}` and `{{ NAME|urlencode }}`.
+    /// Expands the placeholders `{{ NAME }}`, `{{ NAME|tojson }}` and `{{ NAME|urlencode }}` in
+    /// `text`.
     fn filled(&self, mut text: &str, values: &Values, room: &mut usize) -> Result<String, String> {
         let mut filled = String::new();
         while let Some((before, rest)) = text.split_once("{{") {
@@ -176,22 +180,23 @@ impl Webhook {
     }
 }
 
-/// The values of a letter, by the names that webhooks know them by.
+/// The template variables of a message, by name.
 type Values = BTreeMap<&'static str, String>;
 
-/// A notification with where it comes from.
+/// A notification together with its origin, ready to be rendered for a target.
 #[derive(Debug, Clone)]
 pub struct Letter {
-    /// The name of the Data Center.
+    /// The name of the cluster.
     pub datacenter: String,
-    /// The name of the node that says so, as its connection proves it.
+    /// The name of the reporting node, as authenticated by its connection.
     pub witness: String,
-    /// What it says.
+    /// The notification.
     pub notification: Notification,
 }
 
 impl Letter {
-    /// The subject and the text of one mail with these letters. The gravest one gives the subject.
+    /// Returns the subject and body of one mail for a batch of messages. The most severe one
+    /// determines the subject.
     pub fn mail(letters: &[Self]) -> (String, String) {
         let gravest = letters.iter().rev().max_by_key(|letter| letter.notification.severity);
         let mut subject = gravest.map(Self::title).unwrap_or_default();

@@ -181,12 +181,12 @@ proptest! {
     }
 }
 
-/// Nodes and one target, second by second.
+/// A simulation of several nodes and one target, in one-second steps.
 #[derive(Default)]
 struct World {
     nodes: BTreeMap<NodeId, (Witness, Outbox)>,
     ranked: Vec<NodeId>,
-    /// The nodes that do not reach the target.
+    /// The nodes that cannot reach the target.
     failing: BTreeSet<NodeId>,
     /// Which of the next messages are lost.
     losses: Vec<bool>,
@@ -220,7 +220,7 @@ impl World {
         for _ in 0..seconds {
             self.second += 1;
             let (now, ranked) = (at(self.second), self.ranked.clone());
-            // All nodes decide before any hears of another.
+            // All nodes choose their step before any message is delivered.
             let step =
                 |node: &NodeId| Some((*node, self.outbox(*node).step(now, || ranked.clone())?));
             for (node, step) in Vec::from_iter(ranked.iter().filter_map(step)) {

@@ -1,4 +1,4 @@
-//! How the events of a node become notifications.
+//! Converts node events into notifications, with ids that deduplicate them across nodes.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,19 @@ use sha2::{Digest as _, Sha256};
 
 use super::{EventId, Notification, Severity};
 
-/// Of how many different events a witness counts the repetitions.
+/// Maximum number of distinct events whose repetitions are counted.
 const RECENT_MAX: usize = 4096;
 
-/// A node as a witness. It gives an event the id that other witnesses give to it.
+/// Assigns each event the same id that other nodes assign to it.
 #[derive(Debug, Default)]
 pub struct Witness {
-    /// For recent events that can happen again: when they were seen last, in seconds, and how often before that.
-    /// So a node that goes down twice within seconds is told down twice.
+    /// For each recent repeatable event: when it was last seen, in seconds, and how often before
+    /// that. The count ensures that a node that goes down twice within seconds is reported twice.
     recent: BTreeMap<u64, (u64, u64)>,
 }
 
 impl Witness {
-    /// The notification of an event; `None` where people need not hear of it.
+    /// Returns the notification for an event, or `None` if the event is not worth one.
     pub fn see(
         &mut self,
         kind: &str,
@@ -32,10 +32,11 @@ impl Witness {
         let severity = severity(kind, data)?;
         let node = node.unwrap_or_default();
         let id = if !data["stamp"].is_null() || !data["ended_ms"].is_null() {
-            // A node that was away sees such an event much later than the others.
+            // The id omits the time: a node that was offline sees such an event much later than the
+            // others.
             EventId { hash: hash(&[kind.as_bytes(), data.to_string().as_bytes()]), at_s: 0 }
         } else {
-            // Each witness tells its own evidence of who is alive.
+            // The message of a liveness event differs between nodes, so it is not hashed.
             let words = if data["was"].is_null() { message } else { "" };
             self.counted(hash(&[kind, node, words].map(str::as_bytes)), at_ms / 1000)
         };
@@ -54,8 +55,10 @@ impl Witness {
     }
 }
 
-/// Whether nobody is to hear of an event about a node that is in maintenance. That it is back is told, since it may have
-/// been told down before the maintenance; so is what threatens its data, and what people do on it.
+/// Returns whether an event about a node in maintenance should be suppressed.
+///
+/// Its return is still reported, since it may have been reported down before the maintenance. So
+/// are threats to its data, and user actions on it.
 pub fn is_expected_in_maintenance(kind: &str, data: &Value) -> bool {
     let is_harmless = || NoticeKind::ALL.iter().any(|one| one.word() == kind && !one.is_grave());
     matches!(kind, "down" | "stopped" | "path" | "guest")
@@ -68,7 +71,7 @@ fn severity(kind: &str, data: &Value) -> Option<Severity> {
         (_, Some("begins")) if is_grave() => Severity::Error,
         (_, Some("begins")) => Severity::Warning,
         (_, Some(_)) => Severity::Notice,
-        // A suspicion ends within seconds, and an agent that starts meets all members anew.
+        // Suspicion resolves within seconds, and a starting agent rediscovers all members.
         ("suspect" | "unknown", _) => return None,
         ("alive", _) if data["was"] == "suspect" || data["was"] == "unknown" => return None,
         ("down", _) => Severity::Error,
@@ -80,7 +83,7 @@ fn severity(kind: &str, data: &Value) -> Option<Severity> {
     })
 }
 
-/// A hash that is the same on all nodes and in all versions.
+/// Returns a hash that is stable across nodes and versions.
 pub(super) fn hash(parts: &[&[u8]]) -> u64 {
     let mut hash = Sha256::new();
     for part in parts {

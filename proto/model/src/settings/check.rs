@@ -1,4 +1,4 @@
-//! Whether a document fits its section.
+//! Validates documents against the schema of their section.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,13 +15,13 @@ pub const TYPE: &str = "type";
 /// The fields of a document.
 pub type Fields<'d> = BTreeMap<&'d str, &'d Value>;
 
-/// How a value of a kind is described, and an example of one.
+/// A description of the values that a kind accepts, with an example.
 pub(super) struct Described {
     pub(super) expected: String,
     pub(super) example: String,
 }
 
-/// All that is wrong with a document. Whether what it names is there is told by
+/// Returns all schema violations of a document. References are checked separately, using
 /// [`super::references`].
 pub fn faults(path: &str, fields: &Fields) -> Vec<Fault> {
     let Some(section) = Section::of(path) else { return Vec::new() };
@@ -52,7 +52,7 @@ pub fn faults(path: &str, fields: &Fields) -> Vec<Fault> {
                 wrong(TYPE, Wrong::Missing { expected, example });
             }
         }
-        // Which other fields there are, only the type tells.
+        // The other fields cannot be validated without a known type.
         return faults;
     }
     let rules: Vec<&Rule> = section.rules(of_type).collect();
@@ -62,9 +62,8 @@ pub fn faults(path: &str, fields: &Fields) -> Vec<Fault> {
     faults
 }
 
-/// What a write would make wrong: the faults of the new state that the old one did not have, and the
-/// changes of fields that stay as they are while the document exists. So a document that does not fit
-/// can be made better step by step.
+/// Returns the violations that a write would introduce, including changes to immutable fields.
+/// Existing violations are tolerated, so that an invalid document can be fixed step by step.
 pub fn hardened(path: &str, before: &Fields, after: &Fields) -> Vec<Fault> {
     if after.is_empty() {
         return Vec::new();
@@ -103,7 +102,7 @@ fn check_fields<'v>(
     for (name, value) in fields {
         missing.remove(name);
         match rules.iter().find(|rule| rule.name == name) {
-            // What is sealed was checked before.
+            // A sealed secret was validated before it was encrypted.
             Some(rule) if rule.secret && is_sealed(value) => {}
             Some(rule) => {
                 let known = faults.len();
@@ -162,8 +161,8 @@ pub(super) fn check(kind: &'static Kind, value: &Value, place: &str, faults: &mu
     }
 }
 
-/// What is meant by a value that somebody typed: `a, b` where a list is expected, and a whole number or
-/// `true` where a text is. What may stand as it is stays.
+/// Coerces user input to `kind`: `a, b` becomes a list if a list is expected, and an integer or
+/// boolean becomes a string if a string is. Valid values are unchanged.
 pub(super) fn meant(kind: &Kind, value: Value) -> Value {
     let is_text = |kind: &Kind| {
         matches!(kind, Kind::Text(_) | Kind::Choice(_) | Kind::Document(..) | Kind::Node)
@@ -177,14 +176,14 @@ pub(super) fn meant(kind: &Kind, value: Value) -> Value {
         (Kind::List(each), Value::Array(values)) => {
             values.into_iter().map(|value| meant(each, value)).collect()
         }
-        // What is read from a file or a prompt comes as a text, and so do secrets with names.
+        // Values read from a file or prompt arrive as strings, and so do maps of secrets.
         (Kind::Named(_), Value::String(text)) => {
             serde_json::from_str(&text).map_or(Value::String(text), Value::Object)
         }
         (Kind::Choice(words), Value::Number(number)) if words.contains(&&*number.to_string()) => {
             number.to_string().into()
         }
-        // A fraction may not print as it was typed.
+        // Floats are excluded: they may not print as they were typed.
         (kind, Value::Number(number)) if is_text(kind) && !number.is_f64() => {
             number.to_string().into()
         }
@@ -206,7 +205,7 @@ fn of_types(section: &Section) -> Described {
     Described { expected: format!("one of {}", names.join(", ")), example: names[0].to_owned() }
 }
 
-/// What a value of this kind is, in words.
+/// Describes the values that `kind` accepts.
 pub(super) fn described(kind: &Kind) -> Described {
     let (expected, example) = match kind {
         Kind::Text(form) => (form.expected.to_owned(), form.example.to_owned()),
@@ -247,12 +246,12 @@ pub(super) fn described(kind: &Kind) -> Described {
     Described { expected, example }
 }
 
-/// An example as the value that it stands for.
+/// Parses an example as JSON, falling back to a string.
 fn plain(example: &str) -> Value {
     serde_json::from_str(example).unwrap_or_else(|_| Value::String(example.to_owned()))
 }
 
-/// The name that differs least, if it differs by two letters at most.
+/// Returns the closest known name, if its edit distance is at most two.
 fn nearest(name: &str, known: impl Iterator<Item = &'static str>) -> Option<&'static str> {
     let distance = known.map(|known| (levenshtein(name, known), known)).min()?;
     (distance.0 <= 2 && distance.0 < name.chars().count()).then_some(distance.1)

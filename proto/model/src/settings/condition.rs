@@ -1,9 +1,9 @@
-//! A condition on one field of a notification, as matchers write it.
+//! A matcher's condition on one field of a notification.
 
 use regex_lite::{Regex, RegexBuilder};
 use serde::Deserialize;
 
-/// How long a condition may be, and how large its compiled pattern, in bytes.
+/// Maximum length of a condition, followed by the maximum size of its compiled regex, in bytes.
 const TEXT_BYTES_MAX: usize = 1024;
 const PATTERN_BYTES_MAX: usize = 16 * 1024;
 
@@ -23,7 +23,7 @@ enum Wanted {
 }
 
 impl Condition {
-    /// Whether it holds for this value of its field.
+    /// Returns whether `value` satisfies the condition.
     pub fn holds(&self, value: &str) -> bool {
         match &self.wanted {
             Wanted::OneOf(values) => values.split(',').any(|one| one.trim() == value),

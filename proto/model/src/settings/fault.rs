@@ -1,65 +1,65 @@
-//! What is wrong with a document, in words that say what to write instead.
+//! Schema violations, with messages that say what to write instead.
 
 use std::fmt;
 
-/// Something of a document that does not fit its section.
+/// A violation of a document's schema.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fault {
-    /// Where in the document: `server`, `nodes[2]`, `prune-backups.keep-last`; empty where it is the
-    /// path.
+    /// The location in the document, such as `server`, `nodes[2]` or `prune-backups.keep-last`.
+    /// Empty if the document's path is invalid.
     pub place: String,
-    /// What is wrong there.
+    /// The kind of violation.
     pub wrong: Wrong,
 }
 
-/// What is wrong.
+/// The kind of a schema violation.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Wrong {
-    /// A field is missing.
+    /// A required field is missing.
     Missing {
-        /// What it would hold.
+        /// A description of the accepted values.
         expected: String,
-        /// A value that fits.
+        /// An example of a valid value.
         example: String,
     },
-    /// There is no field of that name, as far as this version knows.
+    /// The field is unknown to this version.
     Unknown {
-        /// A field that has nearly the same name.
+        /// A known field with a similar name.
         near: Option<&'static str>,
     },
-    /// There is no type of that name, as far as this version knows.
+    /// The document type is unknown to this version.
     UnknownType {
-        /// Those that there are.
+        /// The known types, separated by commas.
         known: String,
     },
-    /// A value of another kind, or out of its bounds.
+    /// The value has the wrong type or is out of range.
     Value {
-        /// What is there.
+        /// The actual value.
         found: String,
-        /// What is expected.
+        /// A description of the accepted values.
         expected: String,
-        /// A value that fits.
+        /// An example of a valid value.
         example: String,
     },
-    /// A list names a value twice.
+    /// A list contains a duplicate.
     Twice {
         /// The value.
         value: String,
     },
-    /// It names something that is not there.
+    /// A reference points to a document or node that does not exist.
     Nowhere {
         /// The document or the node.
         what: String,
     },
-    /// It cannot be changed any more.
+    /// An immutable field was changed.
     Fixed {
-        /// The value that it has.
+        /// The field's current value.
         value: String,
     },
 }
 
 impl Fault {
-    /// Leaves out the value, which is a secret.
+    /// Redacts the value, for a field that is a secret.
     pub(super) fn hide(&mut self) {
         if let Wrong::Value { found: value, .. } | Wrong::Twice { value } | Wrong::Fixed { value } =
             &mut self.wrong
@@ -68,7 +68,7 @@ impl Fault {
         }
     }
 
-    /// Whether a newer version may well know what is meant.
+    /// Returns whether the document might be valid for a newer version.
     pub fn may_be_newer(&self) -> bool {
         matches!(self.wrong, Wrong::Unknown { .. } | Wrong::UnknownType { .. })
     }
@@ -104,7 +104,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// A value in a message.
+/// Formats a value for an error message, truncating it if it is long.
 pub(super) fn told(value: &serde_json::Value) -> String {
     const CHARS_MAX: usize = 60;
     let text = value.to_string();

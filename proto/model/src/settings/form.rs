@@ -1,4 +1,4 @@
-//! The forms of texts: what is expected, an example, and the check.
+//! String formats for settings fields, each with a description, an example and a validator.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -7,12 +7,12 @@ use peerage_types::address::{Address, HostName};
 
 use super::Condition;
 
-/// The form of a text.
+/// A string format, like `format` in JSON Schema.
 #[derive(Debug)]
 pub struct Form {
-    /// What is expected, for a message: "a host name or an IP address".
+    /// A description for error messages, such as "a host name or an IP address".
     pub expected: &'static str,
-    /// A text that fits.
+    /// An example of a valid string.
     pub example: &'static str,
     fits: fn(&str) -> bool,
 }
@@ -22,21 +22,21 @@ impl Form {
         Self { expected, example, fits }
     }
 
-    /// Whether such a text can have several lines.
+    /// Returns whether the format allows multiple lines.
     pub fn has_lines(&self) -> bool {
         self.fits("two\nlines") || self.example.starts_with("-----")
     }
 
-    /// Whether a text is of this form.
+    /// Returns whether `text` is valid in this format.
     pub fn fits(&self, text: &str) -> bool {
         (self.fits)(text)
     }
 }
 
-/// How long a line is at most, in characters.
+/// Maximum length of a line, in characters.
 const LINE_MAX: usize = 256;
 
-/// How long a description is at most, in bytes.
+/// Maximum length of free text, in bytes.
 const PROSE_MAX: usize = 64 * 1024;
 
 pub(super) const LINE: &Form =
@@ -227,7 +227,7 @@ pub(super) const SECRET: &Form =
         !text.is_empty() && text.len() <= PROSE_MAX
     });
 
-/// The forms with a whole example.
+/// The formats whose example is not abbreviated.
 #[cfg(test)]
 static ALL: [&Form; 26] = [
     CERT_FOLDER,

@@ -1,11 +1,12 @@
-//! Schemas of users' own, for the documents of `custom/...`, which have no section.
+//! User-defined schemas for documents under `custom/`, which belong to no section.
 //!
-//! The document above others may hold a JSON Schema in its field [`SCHEMA`]: `custom/printers` for
-//! `custom/printers/...`. It is for all documents below, except those that have another one nearer to them.
+//! A parent document may hold a JSON Schema in its [`SCHEMA`] field: `custom/printers` for
+//! `custom/printers/...`. It applies to all descendants that have no closer schema.
 //!
-//! Any member can write a schema, and every node then checks by it in its one thread. So only those keywords
-//! of JSON Schema (draft 2020-12, "Validation") are taken that look at each value once. The libraries that
-//! know them all can be kept busy for hours by references, combinations and patterns.
+//! Any member can write a schema, and every node then validates against it on its only thread.
+//! Support is therefore limited to the JSON Schema keywords (draft 2020-12, "Validation") that
+//! visit each value once. References, combinators and patterns can keep a full validator busy for
+//! hours.
 
 use peerage_types::sealing::is_sealed;
 use serde_json::{Map, Value};
@@ -19,17 +20,18 @@ pub const SCHEMA: &str = "json_schema";
 /// The first segment of the documents that may have such schemas.
 const ROOT: &str = "custom";
 
-/// How many faults are looked for: who reads them mends the first.
+/// Maximum number of violations to collect. Users fix the first ones anyway.
 const FAULTS_MAX: usize = 64;
 
-/// How many values `enum` and `required` may list. They are looked through for each value of a document.
+/// Maximum number of entries in `enum` and `required`, which are scanned for each value of a
+/// document.
 const LISTED_MAX: usize = 64;
 
-/// The keywords that are taken, without those that say nothing of a value.
+/// The supported keywords, excluding annotations.
 const KEYWORDS: &str = "type, enum, const, properties, required, additionalProperties, items, minItems, \
                         maxItems, minLength, maxLength, minimum, maximum, format (ipv4, ipv6)";
 
-/// The keywords that are for people.
+/// Annotation keywords, which do not affect validation.
 const NOTES: [&str; 8] = [
     "$comment",
     "$schema",
@@ -41,7 +43,7 @@ const NOTES: [&str; 8] = [
     "title",
 ];
 
-/// The types, each in words and with an example.
+/// The JSON types, each with a description and an example.
 const TYPES: [(&str, &str, &str); 7] = [
     ("array", "a list", "[1, 2]"),
     ("boolean", "true or false", "true"),
@@ -52,18 +54,18 @@ const TYPES: [(&str, &str, &str); 7] = [
     ("string", "a text", "\"a text\""),
 ];
 
-/// Whether a document may hold a schema, or be checked by one.
+/// Returns whether the document at `path` may hold a schema or be validated by one.
 pub fn may_hold_schema(path: &str) -> bool {
     path.split('/').next() == Some(ROOT)
 }
 
-/// The documents that may hold the schema of this one, the nearest first.
+/// Returns the ancestors of `path` that may hold its schema, nearest first.
 pub fn schemas_above(path: &str) -> impl Iterator<Item = &str> {
     let ends = path.rmatch_indices('/').map(|(end, _)| &path[..end]);
     ends.filter(|above| may_hold_schema(above))
 }
 
-/// What keeps a value from being a schema.
+/// Validates a user-defined schema itself, and returns its violations.
 pub fn schema_faults(schema: &Value) -> Vec<Fault> {
     let mut faults = Vec::new();
     check_schema(schema, SCHEMA, &mut faults);
@@ -134,8 +136,8 @@ fn check_schema(schema: &Value, place: &str, faults: &mut Vec<Fault>) {
     }
 }
 
-/// What is wrong with a document by the schema above it: the first faults, at most [`FAULTS_MAX`]. What is
-/// no keyword asks for nothing.
+/// Validates a document against a user-defined schema, and returns up to [`FAULTS_MAX`] violations.
+/// Unsupported keywords are ignored.
 pub fn own_faults(schema: &Value, fields: &Fields) -> Vec<Fault> {
     let (mut faults, Value::Object(keywords)) = (Vec::new(), schema) else { return Vec::new() };
     check_object(keywords, fields.iter().map(|(name, value)| (*name, *value)), "", &mut faults);
@@ -143,7 +145,7 @@ pub fn own_faults(schema: &Value, fields: &Fields) -> Vec<Fault> {
     faults
 }
 
-/// Whether these are all faults that there are, and not only the first.
+/// Returns whether the list of violations is complete rather than truncated.
 pub fn are_all(faults: &[Fault]) -> bool {
     faults.len() < FAULTS_MAX
 }
@@ -184,7 +186,7 @@ fn check_object<'v>(
 }
 
 fn check(schema: &Value, value: &Value, place: &str, faults: &mut Vec<Fault>) {
-    // What is sealed was checked before.
+    // A sealed secret was validated before it was encrypted.
     let Some(schema) = schema.as_object().filter(|_| !is_sealed(value)) else { return };
     let mut wrong = |expected: String, example: String| {
         let wrong = Wrong::Value { found: told(value), expected, example };
@@ -245,12 +247,12 @@ fn check(schema: &Value, value: &Value, place: &str, faults: &mut Vec<Fault>) {
     }
 }
 
-/// Whether a value is of this type, or of one of these.
+/// Returns whether `value` has the type, or one of the types, in `types`.
 fn is_of(types: &Value, value: &Value) -> bool {
     let is = |name: &Value| match name.as_str() {
         Some("array") => value.is_array(),
         Some("boolean") => value.is_boolean(),
-        // JSON does not tell 1.0 from 1.
+        // JSON does not distinguish 1.0 from 1.
         Some("integer") => value.as_f64().is_some_and(|number| number.fract() == 0.0),
         Some("null") => value.is_null(),
         Some("number") => value.is_number(),
@@ -261,7 +263,7 @@ fn is_of(types: &Value, value: &Value) -> bool {
     types.as_array().map_or_else(|| is(types), |all| all.iter().take(TYPES.len()).any(is))
 }
 
-/// What a schema expects, and an example.
+/// Returns a description of the values that a schema accepts, and an example.
 fn described(schema: &Value) -> (String, String) {
     if let Some(one) = schema.get("const") {
         return (told(one), told(one));
@@ -348,7 +350,7 @@ mod tests {
             assert!(told.contains(says), "{says}: {told}");
             let _ = faults(&schema, &json!({"a": [0, 1]}));
         }
-        // A field may be called like a keyword.
+        // A property may have the same name as a keyword.
         assert!(schema_faults(&json!({"properties": {"$ref": {"type": "string"}}})).is_empty());
         let many = faults(
             &json!({"properties": {"a": {"items": {"type": "null"}}}}),

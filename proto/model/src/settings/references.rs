@@ -1,4 +1,4 @@
-//! What documents name: other documents, and nodes.
+//! References from documents to other documents and to nodes.
 
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
@@ -6,18 +6,18 @@ use serde_json::Value;
 use super::check::{Fields, TYPE};
 use super::{Kind, Rule, Section};
 
-/// A document names another one.
+/// A reference from one document to another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
-    /// Where it is named: `zone`, `target[0]`.
+    /// The location of the reference, such as `zone` or `target[0]`.
     pub place: String,
-    /// The path of the other document.
+    /// The path of the referenced document.
     pub path: String,
-    /// Of which types the other document may be; any where none is named.
+    /// The allowed types of the referenced document; empty allows any.
     pub types: &'static [&'static str],
 }
 
-/// The other documents that a document names.
+/// Returns a document's references to other documents.
 pub fn references(path: &str, fields: &Fields) -> Vec<Reference> {
     let mut found = Vec::new();
     visit(path, fields, &mut |kind, place, value| {
@@ -32,7 +32,7 @@ pub fn references(path: &str, fields: &Fields) -> Vec<Reference> {
     found
 }
 
-/// The nodes that a document names, each with its place.
+/// Returns a document's references to nodes, as (location, node) pairs.
 pub fn nodes(path: &str, fields: &Fields) -> Vec<(String, String)> {
     let mut found = Vec::new();
     visit(path, fields, &mut |kind, place, value| {
@@ -43,8 +43,8 @@ pub fn nodes(path: &str, fields: &Fields) -> Vec<(String, String)> {
     found
 }
 
-/// A value of a field of a document with other names for the nodes that it names; `None` where it
-/// names none.
+/// Returns a field's value with each node reference mapped through `name`, or `None` if the field
+/// cannot refer to nodes.
 pub fn renamed(
     path: &str,
     field: &str,
@@ -55,7 +55,7 @@ pub fn renamed(
     Some(with_names(&rule.kind, value, name))
 }
 
-/// Whether a value of this kind can name a document of that section.
+/// Returns whether a value of this kind can refer to a document of `section`.
 pub(super) fn may_name(kind: &Kind, section: &str) -> bool {
     match kind {
         Kind::Document(other, _) => *other == section,
@@ -136,7 +136,7 @@ pub fn secrets_given(path: &str, before: &Fields, now: &Fields) -> Vec<String> {
         return given.filter_map(|path| Some(path.as_str()?.to_owned())).collect();
     }
     let destination = section.destination_fields().unwrap_or_default();
-    // A secret that the writer gives is not sealed yet. One that comes back out of history is.
+    // A secret supplied by the writer is not sealed yet. One restored from history is.
     let sealed = now.iter().filter(|(_, value)| is_sealed(value)).map(|(name, _)| name);
     let sealed: Vec<&&str> = sealed.collect();
     let differs = |name: &&str| before.get(name) != now.get(name);

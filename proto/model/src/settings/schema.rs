@@ -1,12 +1,12 @@
-//! The table of fields as JSON Schema (draft 2020-12), for editors and programs.
+//! Exports the settings schema as JSON Schema (draft 2020-12), for editors and other tools.
 
 use serde_json::{Map, Value, json};
 
 use super::check::{TYPE, described};
 use super::{Kind, Rule, Section, Type};
 
-/// The JSON Schema of the documents of a section. Fields that it does not name are allowed: a newer
-/// version may know them.
+/// Returns the JSON Schema of a section's documents. Unknown fields are allowed, since a newer
+/// version may define them.
 pub fn json_schema(section: &'static Section) -> Value {
     let mut schema = match section.types {
         [] => object(section.rules(None), None),

@@ -1,5 +1,5 @@
-//! Stored documents as readers and programs get them: with the names that nodes have now, and of those that
-//! do not fit, the latest state that did.
+//! Effective views of stored documents for readers and programs: node ids are resolved to current
+//! names, and a document made invalid by a merge falls back to its latest valid state.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,11 @@ use serde_json::Value;
 
 use super::{Fault, Kind, SCHEMA, Section, TYPE, faults, own_faults, renamed, schemas_above};
 
-/// A value for readers: with the names that nodes have now.
+/// Returns a field's value for display, with node ids replaced by current node names.
 pub fn for_readers(path: &Path, field: &Field, value: &Value, roster: &Roster) -> Value {
     let name_of = |id: &str| match id.parse::<NodeId>() {
-        // The name of a node that is gone may belong to another one, which would be written then.
+        // A removed node's name may now belong to another node, which a write-back would then refer
+        // to.
         Ok(id) if roster.resolve(&roster.name_of(&id)).is_ok_and(|member| member.id == id) => {
             roster.name_of(&id)
         }
@@ -24,15 +25,17 @@ pub fn for_readers(path: &Path, field: &Field, value: &Value, roster: &Roster) -
     named.unwrap_or_else(|| value.clone())
 }
 
-/// The latest state that fits of a document that does not fit since two sides of a partition wrote it:
-/// its fields, with those in conflict as one of the writers had them. `None` where the document fits, and
-/// an empty document where no such state does.
+/// Returns the latest valid state of a document that concurrent writes have made invalid: its
+/// fields, with conflicts resolved in favor of one writer.
+///
+/// Returns `None` if the document is valid, and an empty map if no writer's state is.
 pub fn in_force(path: &Path, document: &Document) -> Option<BTreeMap<Field, Value>> {
     let (section, conflicts) = (Section::of(path.as_str())?, document.conflicts());
     let wrong = |fields: &BTreeMap<Field, Value>| {
         faults(path.as_str(), &fields.iter().map(|(name, value)| (name.as_str(), value)).collect())
     };
-    // Where the sides gave it different types, a field of another type is the other side's, not a newer version's.
+    // If the writers disagree on the type, a field of another type comes from the other writer, not
+    // from a newer version.
     let has_two_types = conflicts.iter().any(|conflict| conflict.field.as_str() == TYPE);
     let is_foreign = |fault: &Fault| {
         has_two_types && fault.may_be_newer() && section.rule(&fault.place).is_some()
@@ -69,7 +72,8 @@ pub fn in_force(path: &Path, document: &Document) -> Option<BTreeMap<Field, Valu
     Some(fitting.unwrap_or_default())
 }
 
-/// What is wrong with a stored document by the schema that users have stored above it.
+/// Validates a stored document against the user-defined schema of its nearest ancestor that has
+/// one.
 pub fn by_own_schema(replica: &Replica, path: &Path, document: &Document) -> Vec<Fault> {
     let holder = |above: &str| replica.document(&above.parse().ok()?)?.value(SCHEMA);
     let fields = || document.fields().map(|(field, value, _)| (field.as_str(), value)).collect();
@@ -77,8 +81,8 @@ pub fn by_own_schema(replica: &Replica, path: &Path, document: &Document) -> Vec
     schema.map(|schema| own_faults(schema, &fields())).unwrap_or_default()
 }
 
-/// What programs on a node get of a document: the fields that are in force, secrets as they are sealed. It is
-/// empty where no state of the document fits.
+/// Returns the effective fields of a document for programs on a node, with secrets still sealed.
+/// The result is empty if the document has no valid state.
 pub fn for_programs(path: &Path, document: &Document, roster: &Roster) -> BTreeMap<String, Value> {
     let stored = || document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
     let fields = in_force(path, document).unwrap_or_else(|| stored().collect());
@@ -89,8 +93,8 @@ pub fn for_programs(path: &Path, document: &Document, roster: &Roster) -> BTreeM
     fields.into_iter().map(named).collect()
 }
 
-/// As [`for_programs`], where the document is meant for this node: `None` where it is turned off, or names
-/// other nodes alone.
+/// Like [`for_programs`], but returns `None` if the document is disabled or restricted to other
+/// nodes.
 pub fn for_node(
     path: &Path,
     document: &Document,
@@ -101,7 +105,8 @@ pub fn for_node(
     is_for(&fields, roster, node).then_some(fields)
 }
 
-/// Whether a document with these fields is turned on, and names this node or no nodes at all.
+/// Returns whether a document with these fields is enabled, and either lists `node` or has no node
+/// list.
 pub fn is_for(fields: &BTreeMap<String, Value>, roster: &Roster, node: &NodeId) -> bool {
     let name = roster.name_of(node);
     let is_own = |named: &Value| {
@@ -113,10 +118,10 @@ pub fn is_for(fields: &BTreeMap<String, Value>, roster: &Roster, node: &NodeId) 
     !is_off && !is_for_others
 }
 
-/// The fields of a document as a type of the rules. Missing fields get the defaults of their section.
+/// Deserializes a document's fields into `T`, filling in the section's defaults for missing fields.
 ///
 /// # Errors
-/// The fields are not of that type, in words.
+/// A message if the fields do not match `T`.
 pub fn typed<T: DeserializeOwned>(
     path: &str,
     mut fields: BTreeMap<String, Value>,

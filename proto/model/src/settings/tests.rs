@@ -1,4 +1,4 @@
-//! What a document is told that does not fit, and what the table itself must keep.
+//! Tests of validation messages and of the schema table's invariants.
 
 use std::collections::BTreeSet;
 use std::mem::discriminant;
@@ -175,7 +175,7 @@ fn a_document_tells_what_it_names() {
     assert_eq!(renamed("path"), None);
 }
 
-/// Each field is told in the guide, in forms and in messages: so each needs its texts.
+/// Every field appears in the guide, in forms and in messages, so each needs its help texts.
 #[test]
 fn the_table_is_whole() {
     let mut names = Vec::new();

@@ -1,9 +1,10 @@
-//! The vitals of all members as one node knows them, and how two nodes bring each other's up to date.
+//! One node's table of all members' metadata, and the anti-entropy exchange that keeps it current.
 //!
-//! This is scuttlebutt reconciliation (van Renesse et al., "Efficient Reconciliation and Flow Control for
-//! Anti-Entropy Protocols", 2008) in three messages: one node tells of whom it knows what, the other
-//! answers with what is later here and asks for what is later there. Each node's vitals are one signed
-//! word, so nobody speaks for another, and a word that is not later is not even verified.
+//! This is scuttlebutt reconciliation (van Renesse et al., "Efficient Reconciliation and Flow
+//! Control for Anti-Entropy Protocols", 2008) in three messages: the initiator sends a digest of
+//! versions, the responder returns its newer records and requests those that it lacks, and the
+//! initiator sends them. Each node's metadata is one signed record, so it cannot be forged. A
+//! record that is not newer is dropped without verification.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,36 +19,36 @@ use serde_bytes::ByteBuf;
 use super::Vitals;
 use super::word::{Moment, Word};
 
-/// The longest message, in bytes.
+/// Maximum size of a message, in bytes.
 pub const MESSAGE_MAX: usize = 60_000;
 
-/// Room for what wraps the words of a message.
+/// Encoding overhead allowed for each record in a message, in bytes.
 const WRAP_BYTES: usize = 16;
 
-/// How many nodes one message may name.
+/// Maximum number of nodes listed in one message.
 const NAMED_MAX: usize = 1_024;
 
-/// How long the vitals of a silent node are kept.
+/// Retention time for the metadata of a silent node.
 pub const KEPT: Duration = Duration::from_secs(15 * 60);
 
-/// Why a message was not taken in.
+/// The reason why a message was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
-    /// The bytes are no such message.
+    /// The message cannot be decoded.
     #[error(transparent)]
     Malformed(#[from] DecodeError),
-    /// It names too many nodes, or one of them twice, or is of another Data Center.
+    /// The message lists too many nodes, lists one twice, or belongs to another cluster.
     #[error("it says {0}")]
     Content(&'static str),
-    /// Somebody else says what a node should say itself.
+    /// A record is not signed by the node that it describes.
     #[error("it has a word that its node did not sign")]
     Unsigned,
 }
 
-/// The first bytes of a node's id, which stand for it among the members.
+/// A node id prefix, which identifies the node among the members.
 type Short = u64;
 
-/// What one node knows of another one.
+/// A digest entry: a node and the known version of its record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Mark(Short, Moment);
 
@@ -55,30 +56,30 @@ struct Mark(Short, Moment);
 struct Passed {
     #[serde(rename = "w")]
     word: ByteBuf,
-    /// How old it is, in seconds.
+    /// The record's age, in seconds.
     #[serde(rename = "a")]
     age_s: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum Talk {
-    /// This is what the sender knows.
+    /// The sender's digest.
     #[serde(rename = "ask")]
     Ask(Vec<Mark>),
-    /// What the other lacks, and of which nodes it knows more than the sender.
+    /// The records that the initiator lacks, and the nodes for which it has newer ones.
     #[serde(rename = "answer")]
     Answer(Vec<Passed>, Vec<Short>),
-    /// What the other asked for.
+    /// The records that the responder requested.
     #[serde(rename = "words")]
     Words(Vec<Passed>),
 }
 
-/// What follows from a message.
+/// The result of handling a message.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Heard {
-    /// What to answer, at most [`MESSAGE_MAX`] bytes.
+    /// The response to send, at most [`MESSAGE_MAX`] bytes.
     pub answer: Option<Vec<u8>>,
-    /// Whether a member said something new.
+    /// Whether any member's record was updated.
     pub news: bool,
 }
 
@@ -87,19 +88,21 @@ struct Known {
     heard: Duration,
 }
 
-/// What one node knows of itself and of others. Times are of one clock that never goes back, and that
-/// showed [`KEPT`] or more when the node started: what it hears first may be that old.
+/// The metadata records of this node and the other members.
+///
+/// All times come from one monotonic clock, which must read at least [`KEPT`] at startup, since the
+/// first records received may be that old.
 pub struct Book {
     key: Keypair,
     datacenter: DataCenterId,
     own: Word,
     facts: BTreeMap<String, String>,
-    /// The members of whom words are kept, without this node.
+    /// The members whose records are stored, excluding this node.
     members: BTreeMap<Short, NodeId>,
     known: BTreeMap<NodeId, Known>,
-    /// The node whose word was the last in the latest message.
+    /// The node whose record came last in the previous message; the round-robin cursor.
     passed_last: Option<NodeId>,
-    /// Whether an urgent word came since [`Book::take_urgent`].
+    /// Whether an urgent record has arrived since the last [`Book::take_urgent`].
     has_urgent: bool,
 }
 
@@ -109,7 +112,7 @@ fn short(node: &NodeId) -> Short {
 }
 
 impl Book {
-    /// The book of the node with this key, in its boot, which says this of itself.
+    /// Creates the table of the node with this key and boot number, with `own` as its metadata.
     pub fn new(key: Keypair, datacenter: DataCenterId, boot: u64, own: &Vitals) -> Self {
         let facts = own.facts();
         let own = Word::sign(&key, datacenter, Moment { boot, count: 1 }, facts.clone());
@@ -117,13 +120,13 @@ impl Book {
         Self { key, datacenter, own, facts, members, known, passed_last: None, has_urgent: false }
     }
 
-    /// From now on, the words of these members are kept.
+    /// Sets the members whose records are stored, and drops all other records.
     pub fn keep(&mut self, members: &BTreeSet<NodeId>) {
         self.known.retain(|node, _| members.contains(node));
         self.members = members.iter().map(|node| (short(node), *node)).collect();
     }
 
-    /// This node says this of itself. Where the facts are as before, nothing is new to the others.
+    /// Updates this node's metadata. No new record is signed if the facts are unchanged.
     pub fn tell(&mut self, own: &Vitals) {
         let facts = own.facts();
         if self.facts != facts {
@@ -132,7 +135,7 @@ impl Book {
         }
     }
 
-    /// Says the same once more, as a sign of life.
+    /// Signs the same facts again with a new version, as a heartbeat.
     pub fn renew(&mut self) {
         self.speak(self.own.moment.next());
     }
@@ -141,39 +144,40 @@ impl Book {
         self.own = Word::sign(&self.key, self.datacenter, moment, self.facts.clone());
     }
 
-    /// Whether a member has said something urgent since the last call: see
+    /// Returns whether an urgent update has arrived since the last call; see
     /// [`Vitals::is_urgent_after`].
     pub fn take_urgent(&mut self) -> bool {
         std::mem::take(&mut self.has_urgent)
     }
 
-    /// How many nodes a message of this node names.
+    /// Returns the number of nodes in this node's digest.
     pub fn entries(&self) -> usize {
         1 + self.known.len()
     }
 
-    /// The vitals of the others, and when each was last heard.
+    /// Returns the other members' metadata, each with its last-seen time.
     pub fn all(&self) -> impl Iterator<Item = (NodeId, &Arc<Vitals>, Duration)> {
         self.known.iter().map(|(node, known)| (*node, &known.word.vitals, known.heard))
     }
 
-    /// When something was last heard of a node.
+    /// Returns when a node was last heard from.
     pub fn heard(&self, node: &NodeId) -> Option<Duration> {
         self.known.get(node).map(|known| known.heard)
     }
 
-    /// Forgets the nodes that have been silent for long.
+    /// Evicts the records of nodes that have been silent for [`KEPT`].
     pub fn forget(&mut self, now: Duration) {
         self.known.retain(|_, known| now.saturating_sub(known.heard) < KEPT);
     }
 
-    /// What this node says to begin an exchange.
+    /// Returns the digest message that starts an exchange.
     pub fn ask(&self) -> Vec<u8> {
         let marks = self.words().map(|(word, _)| Mark(short(&word.node), word.moment));
         codec::encode(&Talk::Ask(marks.take(NAMED_MAX).collect()))
     }
 
-    /// All words, in the order of their nodes, and when each was heard; none for this node's own.
+    /// Returns all records in node order, each with its last-seen time (`None` for this node's
+    /// own).
     fn words(&self) -> impl Iterator<Item = (&Word, Option<Duration>)> {
         let me = self.own.node;
         let before = self.known.range(..me).map(|(_, known)| (&known.word, Some(known.heard)));
@@ -181,8 +185,8 @@ impl Book {
         before.chain([(&self.own, None)]).chain(after)
     }
 
-    /// The words that a node lacks, as many as one message takes, in the order of their nodes. Where not
-    /// all fit, this node's own comes first, and the others take turns.
+    /// Returns the records that a peer lacks, in node order, as many as fit in one message. If not
+    /// all fit, this node's record has priority and the others are sent round-robin.
     fn passed(&mut self, now: Duration, lacks: impl Fn(&Word) -> bool) -> Vec<Passed> {
         let mut lacking: Vec<_> = self.words().filter(|(word, _)| lacks(word)).collect();
         let turn = lacking.partition_point(|(word, _)| Some(word.node) <= self.passed_last);
@@ -207,11 +211,10 @@ impl Book {
         passed
     }
 
-    /// The authenticated peer `from` sent this.
+    /// Handles a message from the authenticated peer `from`. Safe on arbitrary input.
     ///
     /// # Errors
-    /// [`Unfit`], for bytes of any content and length. The words before the one that is wrong are
-    /// kept.
+    /// [`Unfit`] if the message is invalid. Records that precede the invalid one are kept.
     pub fn hear(&mut self, now: Duration, from: NodeId, message: &[u8]) -> Result<Heard, Unfit> {
         match codec::decode(message, MESSAGE_MAX)? {
             Talk::Ask(marks) => {
@@ -237,7 +240,7 @@ impl Book {
         if let Some(known) = self.known.get_mut(&from)
             && theirs.get(&short(&from)) == Some(&known.word.moment)
         {
-            // The node itself says that it has nothing new.
+            // The node itself confirms that its record is current.
             known.heard = now;
         }
         let words = self
@@ -245,7 +248,7 @@ impl Book {
         let is_later = |(node, at): (&Short, &Moment)| {
             let here = match self.members.get(node) {
                 Some(member) => self.known.get(member).map(|known| known.word.moment),
-                // A former start of this node may have spoken with a higher boot number.
+                // A previous run of this node may have published a higher boot number.
                 None if *node == short(&self.own.node) => Some(self.own.moment),
                 None => return None,
             };
@@ -255,7 +258,7 @@ impl Book {
         Ok(codec::encode(&Talk::Answer(words, wanted)))
     }
 
-    /// Takes words over that are later than those known here. Answers whether there were any.
+    /// Merges the records that are newer than the stored ones. Returns whether there were any.
     fn take(&mut self, now: Duration, passed: Vec<Passed>) -> Result<bool, Unfit> {
         let (mut news, mut last) = (false, None);
         for Passed { word, age_s } in passed {
@@ -317,14 +320,14 @@ mod tests {
         Vitals { load1: Some(load), ..Vitals::default() }
     }
 
-    /// The book of a node among five.
+    /// Returns the table of node `n` in a five-node cluster.
     fn book(n: u8, boot: u64) -> Book {
         let mut book = Book::new(key(n), DataCenterId([1; 16]), boot, &says(f64::from(n)));
         book.keep(&(1..=5).filter(|other| *other != n).map(id).collect());
         book
     }
 
-    /// One exchange that `a` begins.
+    /// Runs one exchange initiated by `a`.
     fn exchange(a: &mut Book, b: &mut Book, now: Duration) {
         let (of_a, of_b) = (a.own.node, b.own.node);
         let answer = b.hear(now, of_a, &a.ask()).expect("it is well-formed").answer;
@@ -384,7 +387,7 @@ mod tests {
         );
     }
 
-    /// A member of a newer version says more of itself than the one that passes it on can read.
+    /// A newer version's record contains fields that the forwarding node cannot parse.
     #[test]
     fn what_a_newer_version_says_of_itself_is_passed_on_as_it_is() {
         #[derive(Serialize)]
@@ -414,7 +417,7 @@ mod tests {
         assert_eq!(c.known[&id(1)].word.bytes, word);
     }
 
-    /// Where more was new than one message takes, the nodes with the highest ids were never heard of.
+    /// When the updates exceed one message, nodes with high ids must not starve.
     #[test]
     fn where_not_all_fit_each_node_has_its_turn() {
         let (nodes, facts) = (3..200_u8, BTreeMap::from([("x".to_owned(), "x".repeat(600))]));
@@ -434,7 +437,7 @@ mod tests {
         assert_eq!((b.known.len(), latest.min() > Some(8)), (nodes.len(), true));
     }
 
-    /// A member told what others had never said, and nobody could tell.
+    /// A member must not be able to forge another member's record.
     #[test]
     fn nobody_speaks_for_another_node() {
         let mut b = book(2, 1);
@@ -451,7 +454,7 @@ mod tests {
         assert_eq!(load(&b, 1), Some(1.0), "the lie does not keep the truth out");
     }
 
-    /// 40 messages of 2.6 KB made an agent grow by 158 MB.
+    /// Without this bound, 40 messages of 2.6 KB can grow an agent by 158 MB.
     #[test]
     fn a_member_takes_up_no_more_than_its_one_word() {
         let mut b = book(2, 1);

@@ -1,4 +1,4 @@
-//! What a node said of itself, with its signature: others pass it on as it is.
+//! A node's signed metadata record, which other nodes forward unchanged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,15 +11,15 @@ use serde_bytes::ByteBuf;
 
 use super::Vitals;
 
-/// How long a word may be.
+/// Maximum size of a signed record, in bytes.
 pub const WORD_BYTES_MAX: usize = 4096;
 
-/// When a node said something, by its own count: of two words the one with the higher is the later.
+/// The version of a node's record. Higher versions are newer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Moment {
     /// The node's boot number.
     pub(super) boot: u64,
-    /// How often it spoke since.
+    /// The number of records signed since that boot.
     pub(super) count: u64,
 }
 
@@ -29,7 +29,7 @@ impl Moment {
     }
 }
 
-/// What is signed.
+/// The signed part of a record.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Body {
     #[serde(rename = "dc")]
@@ -42,19 +42,19 @@ struct Body {
     facts: BTreeMap<String, String>,
 }
 
-/// All that one node said of itself at one time.
+/// One version of a node's metadata, with its signature.
 #[derive(Debug, Clone)]
 pub(super) struct Word {
     pub(super) datacenter: DataCenterId,
     pub(super) node: NodeId,
     pub(super) moment: Moment,
     pub(super) vitals: Arc<Vitals>,
-    /// The signature, and what is signed.
+    /// The signature followed by the encoded body.
     pub(super) bytes: ByteBuf,
 }
 
 impl Word {
-    /// Signs these facts. Where they are too long together, the longest are left out.
+    /// Signs `facts`. If they exceed the size limit, the longest are dropped.
     pub(super) fn sign(
         key: &Keypair,
         datacenter: DataCenterId,
@@ -77,10 +77,10 @@ impl Word {
         Self::read(ByteBuf::from(bytes)).expect("it was just written")
     }
 
-    /// Reads a word; its signature is not checked.
+    /// Decodes a record without verifying its signature. Safe on arbitrary input.
     ///
     /// # Errors
-    /// [`DecodeError`], for bytes of any content and length.
+    /// [`DecodeError`] if the bytes are not a valid record.
     pub(super) fn read(bytes: ByteBuf) -> Result<Self, DecodeError> {
         let body = bytes.get(SIGNATURE_LEN..).unwrap_or_default();
         let body: Body = codec::decode(body, WORD_BYTES_MAX - SIGNATURE_LEN)?;
@@ -89,7 +89,7 @@ impl Word {
         Ok(Self { datacenter, node, moment, vitals: Arc::new(Vitals::read(facts)), bytes })
     }
 
-    /// Whether its node signed it.
+    /// Returns whether the record carries a valid signature of its node.
     pub(super) fn is_signed(&self) -> bool {
         let parts = self.bytes.split_first_chunk();
         parts.is_some_and(|(signature, body)| {

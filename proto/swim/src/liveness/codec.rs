@@ -1,14 +1,14 @@
-//! The binary forms of the failure detector's datagrams. The first byte tells which one follows.
+//! The wire format of the failure detector. The first byte selects the datagram type.
 //!
 //! ```text
-//! 1 | src 44 | incarnation 2 | dst 44 | kind 1 [| life 44] [| probe 1] [| count 2 | claim 47 ...]
-//! 2 | a goodbye
-//! 3 | boot 8 | renewal 4 | incarnation 2 | view 4 | mark 4                                a beat
+//! 1 | src 44 | incarnation 2 | dst 44 | kind 1 [| node 44] [| probe 1] [| count 2 | update 47 ...]
+//! 2 | a leave message
+//! 3 | boot 8 | renewal 4 | incarnation 2 | view 4 | mark 4      (a heartbeat)
 //! ```
 //!
-//! All parts have a fixed size. What a newer version adds stands at the end, and is skipped: so
-//! stands [`Wanted`] behind an announcement. The first version of the agent ignores beats, and still
-//! confirms their packets.
+//! All fields have a fixed size. Newer versions append their additions, such as the [`Wanted`]
+//! after an announcement, and older ones skip them. The first version of the agent ignores
+//! heartbeats, but still acknowledges their packets.
 
 use bytes::{Buf, BufMut};
 use peerage_types::id::NodeId;
@@ -16,19 +16,19 @@ use peerage_types::id::NodeId;
 use super::State;
 use super::identity::{Claim, INCARNATION_LEFT, Incarnation, Life};
 
-/// The first byte of a [`Datagram`].
+/// The type byte of a [`Datagram`].
 const DATAGRAM: u8 = 1;
 
-/// The first byte of a goodbye.
+/// The type byte of a leave message.
 pub(super) const GOODBYE: u8 = 2;
 
-/// The first byte of a [`Beat`].
+/// The type byte of a [`Beat`].
 pub(super) const BEAT: u8 = 3;
 
-/// The longest datagram, in bytes: fits into a QUIC datagram at the smallest path MTU of 1200.
+/// Maximum datagram size in bytes. It fits in a QUIC datagram at the minimum path MTU of 1200.
 pub const DATAGRAM_MAX: usize = 1100;
 
-/// How many claims fit into a datagram that brings news.
+/// Maximum number of member updates in a gossip datagram.
 pub(super) const CLAIMS_MAX: usize = (DATAGRAM_MAX - HEADER_LEN - COUNT_LEN) / CLAIM_LEN;
 
 const LIFE_LEN: usize = NodeId::LEN + 8 + 4;
@@ -41,43 +41,43 @@ const COUNT_LEN: usize = 2;
 #[error("not a liveness datagram")]
 pub(super) struct Malformed;
 
-/// What a datagram asks or answers. The numbers let the asker match answers to its questions.
+/// A SWIM message. The probe number lets the sender match responses to requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Message {
-    /// Are you there?
+    /// A direct probe.
     Ping(u8),
-    /// I am.
+    /// The response to a direct probe.
     Ack(u8),
-    /// Please ask this member for me.
+    /// Asks the receiver to probe this member on the sender's behalf.
     PingReq(Life, u8),
-    /// This member asks whether you are there.
+    /// A probe on behalf of this member.
     IndirectPing(Life, u8),
-    /// Please tell this member that I am.
+    /// The response to an indirect probe, to be forwarded to this member.
     IndirectAck(Life, u8),
-    /// This member says that it is there.
+    /// A forwarded response from this member.
     ForwardedAck(Life, u8),
-    /// I am here; who else is?
+    /// Announces the sender and requests member states.
     Announce(Wanted),
-    /// The claims are what I believe, perhaps since long.
+    /// The updates are the sender's current table entries, which may be old.
     Feed,
-    /// The claims are news.
+    /// The updates are recent changes.
     Gossip,
-    /// I take you for down.
+    /// Informs the receiver that the sender considers it down.
     TurnUndead,
 }
 
-/// Of which members an announcing node wants to hear.
+/// The members whose state an announcing node requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Wanted {
-    /// As many as one datagram names.
+    /// As many as fit in one datagram.
     Some,
     /// All of them.
     All,
-    /// These, at most [`CLAIMS_MAX`].
+    /// The listed members, at most [`CLAIMS_MAX`].
     These(Vec<NodeId>),
 }
 
-/// A message, and what its sender says of members.
+/// A message with piggybacked member updates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Datagram {
     pub(super) src: Life,
@@ -124,7 +124,7 @@ impl Datagram {
         bytes
     }
 
-    /// Takes a datagram apart; nothing may be missing.
+    /// Parses a datagram. Fails if it is truncated.
     pub(super) fn parse(datagram: &[u8]) -> Result<Self, Malformed> {
         let mut rest = datagram;
         if take_u8(&mut rest)? != DATAGRAM || datagram.len() > DATAGRAM_MAX {
@@ -164,14 +164,14 @@ impl Datagram {
     }
 }
 
-/// A sign of life that asks for no answer. The connection tells which node sends it.
+/// A heartbeat, which needs no response. The connection identifies the sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Beat {
     pub(super) life: Life,
     pub(super) incarnation: Incarnation,
-    /// A number for the members that the sender takes for alive.
+    /// A hash of the members that the sender considers alive.
     pub(super) view: u32,
-    /// A number for what the sender's replica holds.
+    /// A hash of the sender's replica state.
     pub(super) mark: u32,
 }
 
@@ -272,7 +272,7 @@ mod tests {
     fn a_datagram_that_was_cut_is_refused_and_what_a_newer_version_adds_is_skipped() {
         let whole = datagram(Message::Ping(1), 1);
         let bytes = whole.encode();
-        // A datagram that ends after the header is whole, too.
+        // A datagram that ends after the header is valid too.
         let bare = bytes.len() - COUNT_LEN - CLAIM_LEN;
         for len in (0..bytes.len()).filter(|len| *len != bare) {
             assert!(Datagram::parse(&bytes[..len]).is_err(), "{len} bytes");

@@ -1,11 +1,13 @@
-//! From a doubt to a verdict.
+//! Probing and suspicion: the path from evidence of a failure to declaring a member down.
 //!
-//! A missed beat may be a lost packet. A refused port may come from an agent that starts anew, from
-//! a firewall between two hosts, or from a forger. So this node first checks in private: it asks the
-//! member directly, more than once, and through others. Only a member that gives no answer is
-//! suspected. It is told so, and declared down if it does not object: after a refusal sooner than for
-//! silence alone, and soonest where two members were refused. A member that answers is not doubted
-//! again for a while, so nobody can make this node do more than ask.
+//! A missed heartbeat may be a lost packet. A refused port may be caused by a restarting agent, a
+//! firewall between two hosts, or a forged packet. So this node first probes the member, repeatedly
+//! and also through others, without gossiping anything. Only a member that does not respond is
+//! suspected. It is notified, and declared down unless it refutes the suspicion in time. That
+//! timeout is shorter after a refusal than after silence, and shortest if two members were refused.
+//!
+//! Further evidence against a member that responds is ignored for a while, so an attacker can cause
+//! nothing more than probes.
 
 use std::time::Duration;
 
@@ -20,16 +22,18 @@ use super::pace::Grace;
 use super::timers::{Alarm, Step};
 use super::{Evidence, Liveness, Outputs, State, Tried, pace};
 
-/// The number in the questions of this node. It matches answers to members, not to questions.
+/// The probe number that this node uses. Responses are matched by member, not by number.
 const ANY_PROBE: u8 = 0;
 
-/// The number by which a node tells a helper that the port of the member refused it.
+/// The probe number that informs a helper that the member's port refused the sender.
 pub(super) const REFUSED_PROBE: u8 = 255;
 
 impl Liveness {
-    /// There is evidence that `node` died. It is asked at once, directly and through others. If it
-    /// does not answer it is suspected, and declared down if it does not object: 0.2 s after a
-    /// refusal, or 0.1 s where a second member was refused, too.
+    /// Reports evidence that `node` has failed.
+    ///
+    /// The member is probed immediately, directly and indirectly. If it does not respond it is
+    /// suspected, and declared down unless it refutes: 0.2 s after a refusal, or 0.1 s if a second
+    /// member was refused too.
     pub fn evidence(&mut self, now: Now, node: NodeId, evidence: Evidence) -> Outputs {
         if self.wake(now) {
             if evidence == Evidence::Unreachable {
@@ -42,8 +46,8 @@ impl Liveness {
         self.settle()
     }
 
-    /// Whether a refused port makes this node doubt the member. A helper that passes a question on is
-    /// refused, too. If it asked helpers of its own, all nodes would dial the dead member.
+    /// Returns whether a refused port should start a probe. A helper that forwards a probe is
+    /// refused too; if it recruited its own helpers, every node would dial the dead member.
     fn heeds_refusal(&self, node: NodeId) -> bool {
         let kept = self.overlay.kept();
         let is_asked = self.notes.get(&node).is_some_and(|note| note.tried.is_some());
@@ -54,7 +58,8 @@ impl Liveness {
         let Some(claim) = self.claim(&node).filter(|claim| claim.state.is_active()) else { return };
         let now = self.now;
         let note = self.note(node);
-        // This node found a missed beat by its own question, so nobody can forge it.
+        // A missed heartbeat is confirmed by our own probe and cannot be forged, so the cooldown
+        // does not apply.
         let is_trusted = evidence != Evidence::Missed && now < note.trusted_until;
         if is_trusted || note.doubt >= Some(evidence) {
             return;
@@ -68,7 +73,7 @@ impl Liveness {
             Evidence::Refused => self.grace(node).probe,
         };
         let private = match (evidence, claim.state, self.rtt(&node)) {
-            // Whoever suspects it has asked in private, and here its port refuses, too.
+            // The node that raised the suspicion has already probed, and the port refuses us too.
             (Evidence::Refused, State::Suspect, _) => Duration::ZERO,
             (_, _, None) => private.max(pace::RTT_UNMEASURED.mul_f64(1.5)),
             _ => private,
@@ -76,7 +81,7 @@ impl Liveness {
         self.wait_for(node, Step::Accuse, private);
     }
 
-    /// How long a member has to answer whose port refused this node.
+    /// Returns the timeouts for a member whose port refused this node.
     fn grace(&self, node: NodeId) -> Grace {
         let Some(note) = self.notes.get(&node) else { return pace::REFUSED_ONE };
         let is_confirmed =
@@ -86,14 +91,15 @@ impl Liveness {
         if is_confirmed && are_near { pace::REFUSED_TWO } else { pace::REFUSED_ONE }
     }
 
-    /// The member answered a question, itself or through another member.
+    /// Handles a direct or forwarded response to a probe.
     pub(super) fn answered(&mut self, node: NodeId) {
         self.timers.judge_probe(node, true);
         self.watch.forget(node);
         self.vindicate(node);
     }
 
-    /// The member lives: drops the evidence against it, and ignores further evidence for a while.
+    /// Clears the evidence against a member that proved alive, and ignores further evidence for a
+    /// while.
     pub(super) fn vindicate(&mut self, node: NodeId) {
         let now = self.now;
         let note = self.note(node);
@@ -109,7 +115,7 @@ impl Liveness {
         self.timers.cancel_all(node, &[Step::AskWatched, Step::AskDoubted, Step::Accuse]);
     }
 
-    /// Asks a member directly. A suspect is told that it is suspected, so that it can object.
+    /// Sends a direct probe. A probe to a suspect includes the suspicion, so that it can refute.
     pub(super) fn ask(&mut self, node: NodeId) {
         let suspicion = self.claim(&node).filter(|claim| claim.state == State::Suspect);
         self.tried(node).probes += 1;
@@ -121,8 +127,9 @@ impl Liveness {
         self.wait_for(node, Step::AskDoubted, pace::ASK_DOUBTED);
     }
 
-    /// Asks a few kept members to try. After a refusal, a watcher of the member asks the other one, too:
-    /// that one heeds a refusal of its own, which other helpers may not.
+    /// Asks a few members of the active view to probe `node`. After a refusal, a monitor of the
+    /// member also asks the other monitor, which acts on its own refusal while other helpers may
+    /// not.
     fn ask_others(&mut self, node: NodeId) {
         let Some(target) = self.claim(&node) else { return };
         let drawn = self.overlay.kept().alive.sample(&mut self.rng, pace::HELPERS + 1).copied();
@@ -146,7 +153,7 @@ impl Liveness {
         &mut self.note(node).tried.get_or_insert((now, Tried::default())).1
     }
 
-    /// Nobody got an answer: the member is suspected, and told so.
+    /// Suspects a member that answered no probe, and notifies it.
     pub(super) fn accuse(&mut self, node: NodeId) {
         let (Some(claim), Some(evidence)) = (self.claim(&node), self.note(node).doubt) else {
             return;
@@ -166,8 +173,8 @@ impl Liveness {
         side.into_iter().for_each(|side| self.ask_further(side));
     }
 
-    /// Sets the time of the verdict: after `base`, or later if the way to the suspect is long, or
-    /// this host slow or perhaps deaf.
+    /// Sets the suspicion timeout. `base` is extended for a long round trip, or if this host is
+    /// slow or may be missing packets.
     fn await_objection(&mut self, node: NodeId, base: Duration) {
         let rtt = self.rtt(&node).unwrap_or(pace::RTT_UNMEASURED);
         let wait = base.max(rtt * 4) * self.timers.verdict_multiplier();
@@ -179,8 +186,8 @@ impl Liveness {
         self.wait_for(node, Step::Insist, pace::INSIST);
     }
 
-    /// Declares a suspect down, unless it was heard from since it was suspected: then its objection
-    /// is on the way.
+    /// Declares a suspect down. If it has been heard from since it was suspected, waits longer
+    /// instead, because its refutation is on the way.
     pub(super) fn condemn(&mut self, node: NodeId) {
         let Some(seat) = self.table.seat(&node) else { return };
         let (Some(claim), since) = (self.table.claim(seat), self.table.since(seat)) else { return };
@@ -193,12 +200,14 @@ impl Liveness {
         self.apply(claim.but(State::Down), Cause::Silence);
     }
 
-    /// Another member suspects this one. If it is kept, this node asks it, too. So the suspect can
-    /// object at once, and if its port refuses, this node has evidence of its own. The other watcher
-    /// of the suspect comes to a verdict of its own, since the accuser may be slow, or die.
+    /// Handles another member's suspicion of `node`.
+    ///
+    /// A suspect in the active view is probed too, so that it can refute at once and a refused port
+    /// gives this node its own evidence. The suspect's other monitor decides independently, because
+    /// the accuser may be slow or fail.
     pub(super) fn hear_suspicion(&mut self, node: NodeId, was_watched: bool) {
-        // When a watched member is suspected, the next one is watched: a list of false suspicions
-        // must not make this node doubt the whole ring.
+        // When a monitored member is suspected, monitoring moves to the next one. A list of false
+        // suspicions must not make this node probe the whole ring.
         match self.overlay.kept().has(&node) {
             true if was_watched && self.timers.accusations() < pace::CHECKS_MAX => {
                 self.doubt(node, Evidence::Missed);
@@ -209,8 +218,8 @@ impl Liveness {
         self.expect_verdict(node);
     }
 
-    /// The peer `from` says too early that a suspect is down. To check a member that is not kept takes
-    /// a handshake, so this node first waits whether a second peer says the same.
+    /// Handles a premature report from `from` that a suspect is down. Probing a member outside the
+    /// active view needs a handshake, so in that case this node first waits for a second report.
     pub(super) fn hear_early_verdict(&mut self, from: NodeId, node: NodeId) {
         let is_partial = self.overlay.kept().is_partial;
         if is_partial {
@@ -224,13 +233,13 @@ impl Liveness {
         }
     }
 
-    /// Checks a verdict that came too early: at once, or a moment later if this node checks many members
-    /// already.
+    /// Verifies a premature down report by probing, now or shortly if too many probes are running.
     pub(super) fn check_verdict(&mut self, node: NodeId) {
         if self.timers.accusations() < pace::CHECKS_MAX {
             self.doubt(node, Evidence::Unreachable);
             if self.note(node).doubt.is_some() {
-                // The suspect has had part of its time from the member that declared it down.
+                // Part of the suspicion timeout has already elapsed on the member that declared it
+                // down.
                 self.await_objection(node, pace::objection_by_news(self.table.len()));
             }
         } else {
@@ -238,13 +247,12 @@ impl Liveness {
         }
     }
 
-    /// The member that accused another passes the verdict. Where it does not, because it stopped or
-    /// its change of mind got lost, this node looks into it itself, so that no suspicion lasts for
-    /// ever.
+    /// Schedules a fallback probe, so that no suspicion lasts forever. Normally the accuser
+    /// announces the outcome, but it may stop or its update may be lost.
     fn expect_verdict(&mut self, node: NodeId) {
         let members = self.table.len();
         let apart = pace::LOOKERS_APART * members.min(pace::LOOKERS_MAX) as u32;
-        // At the deadline this node only asks a question, so it may come too early.
+        // The deadline only triggers a probe, so it does no harm if it is early.
         let wait = pace::suspicion(members) * pace::VERDICT_BY_OTHERS;
         let deadline = self.now + wait + apart.mul_f64(self.rng.random());
         self.timers.set(deadline, Alarm::About(node, Step::LookInto));

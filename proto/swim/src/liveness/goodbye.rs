@@ -1,8 +1,8 @@
-//! Goodbyes: a node whose agent stops says so, and others pass its word on. The word is signed, since
-//! whoever said of another node that it left would take the care for that node from everybody.
+//! Graceful leave: a node announces that its agent is stopping, and others forward the message. The
+//! message is signed, because a forged one would make every member stop monitoring the node.
 //!
-//! Every kept member gets the word from the node itself. Each passes it on once, to
-//! a few others, for those that the node did not reach.
+//! The node sends the message to its whole active view. Each receiver forwards it once to a few
+//! others, to cover the members that the node did not reach.
 
 use peerage_types::allowance::{Allowance, Bucket};
 use peerage_types::id::NodeId;
@@ -15,15 +15,15 @@ use super::judging::Cause;
 use super::timers::Timers;
 use super::{Liveness, Outputs, Refused, State, Why};
 
-/// To how many members a goodbye is passed on. The next member on the ring is one of them, so only
-/// lost datagrams keep a member from hearing it.
+/// Number of members that a leave message is forwarded to. One is always the ring successor, so a
+/// member misses it only if datagrams are lost.
 const PASSED_TO: usize = 6;
 
-/// How many goodbyes one member may bring, each of which is verified: as many as there are members
-/// where all are stopped at once.
+/// Per-peer rate limit for leave messages, each of which costs a signature check. The burst allows
+/// for all members stopping at once.
 const GOODBYES: Allowance = Allowance { per_second: 10.0, burst: 100.0 };
 
-/// The last word of a node in one of its lives.
+/// A signed announcement that one generation of a node has stopped.
 pub(super) struct Goodbye {
     life: Life,
     signature: [u8; SIGNATURE_LEN],
@@ -38,7 +38,7 @@ impl Goodbye {
         [&[GOODBYE][..], &encoded(&self.life), &self.signature].concat()
     }
 
-    /// Reads a datagram; `None` for any other one.
+    /// Parses a leave message. Returns `None` for any other datagram.
     fn parse(datagram: &[u8]) -> Option<Self> {
         let (&GOODBYE, rest) = datagram.split_first()? else { return None };
         let (mut life, signature) = rest.split_last_chunk()?;
@@ -58,8 +58,8 @@ fn encoded(life: &Life) -> Vec<u8> {
 }
 
 impl Liveness {
-    /// Says goodbye to the kept members. This node is silent from then on, and asks for no more time.
-    /// `key` is its key.
+    /// Sends a leave message, signed with this node's `key`, to the active view. Afterwards the
+    /// detector sends nothing and sets no timers.
     pub fn goodbye(&mut self, now: Now, key: &Keypair) -> Outputs {
         if self.wake(now) {
             let word = Goodbye::sign(self.life, key).encode();
@@ -71,8 +71,8 @@ impl Liveness {
         std::mem::take(&mut self.outputs)
     }
 
-    /// The authenticated peer `node` closed its connection with a goodbye. Others believe only the
-    /// signed goodbye, which comes besides.
+    /// Reports that the authenticated peer `node` closed its connection because it is leaving.
+    /// Other members accept only the signed leave message, which is sent separately.
     pub fn left(&mut self, now: Now, node: NodeId) -> Outputs {
         if self.wake(now)
             && let Some(seat) = self.table.seat(&node)
@@ -85,7 +85,7 @@ impl Liveness {
         self.settle()
     }
 
-    /// The peer `from` brings a goodbye, its own or another member's.
+    /// Handles a leave message from `from`, which may be its own or forwarded.
     pub(super) fn hear_goodbye(&mut self, from: NodeId, datagram: &[u8]) -> Result<(), Refused> {
         let goodbye = Goodbye::parse(datagram).ok_or(Refused::Malformed)?;
         let life = goodbye.life;

@@ -1,4 +1,4 @@
-//! Listening: which datagrams are heard, what is believed of them, and what is answered.
+//! Inbound message handling: validates datagrams, applies their member updates, and responds.
 
 use peerage_types::allowance::Bucket;
 use peerage_types::id::NodeId;
@@ -13,10 +13,10 @@ use super::{Evidence, Liveness, Outputs, Refused, State, pace};
 use crate::overlay::Seat;
 
 impl Liveness {
-    /// A datagram came from the authenticated peer `from`.
+    /// Handles a datagram from the authenticated peer `from`.
     ///
     /// # Errors
-    /// [`Refused`], for bytes of any content and length; nothing changed.
+    /// [`Refused`] if the datagram is rejected, which changes nothing. No input causes a panic.
     pub fn heard(&mut self, now: Now, from: NodeId, datagram: &[u8]) -> Result<Outputs, Refused> {
         if self.wake(now) {
             match datagram.first() {
@@ -69,8 +69,8 @@ impl Liveness {
         for claim in claims {
             self.hear_claim(from, claim, message == Message::Feed);
         }
-        // The peer does not know this node's present life, and may be about to call it down. Every
-        // answer tells it.
+        // The peer does not know our current generation, and may be about to declare us down. Any
+        // response corrects that.
         let answers_peer = matches!(message, Message::Ping(_) | Message::Announce(_));
         if dst != self.life && !answers_peer && message != Message::Feed {
             self.send(from, Message::Feed, Vec::new());
@@ -79,8 +79,8 @@ impl Liveness {
         Ok(())
     }
 
-    /// Takes note that a member spoke. Answers whether it is listened to: a life that is down or over
-    /// is only told so.
+    /// Records that a member sent a message, and returns whether to process it. A generation that
+    /// is down or outdated is only informed of that.
     fn hear_sender(
         &mut self,
         life: Life,
@@ -88,8 +88,8 @@ impl Liveness {
         said: Option<&Message>,
     ) -> bool {
         let (node, now) = (life.node, self.now);
-        // A peer that took this node for down seeks it, or tells it so. A freshly started one seeks
-        // it too; its new life tells it apart.
+        // A peer that considered us down announces itself or says so. A newly started peer also
+        // announces itself, but has a new generation.
         let missed_us = matches!(said, Some(Message::Announce(_) | Message::TurnUndead));
         let missed_us = missed_us && self.claim(&node).is_some_and(|it| !it.state.is_active());
         let note = self.note(node);
@@ -97,7 +97,8 @@ impl Liveness {
         note.missed_us |= missed_us;
         self.apply(Claim { life, incarnation, state: State::Alive }, Cause::Told(node));
         match self.claim(&node) {
-            // The answer is addressed to the later life, which a rolled-back node then outlives.
+            // The response is addressed to the later generation, which makes a rolled-back node
+            // advance past it.
             Some(known) if known.life > life && said == Some(&Message::Feed) => {}
             Some(known) if known.life > life => self.send(node, Message::Feed, Vec::new()),
             Some(known) if !known.state.is_active() => {
@@ -111,8 +112,8 @@ impl Liveness {
         false
     }
 
-    /// Tells a peer which of the lives that it takes for alive are down here. Its own predecessor may
-    /// not know of them.
+    /// Informs a peer which of the members that it considers alive are down here. Its own ring
+    /// predecessor may not know of them.
     fn contradict(&mut self, peer: NodeId, claims: &[Claim]) {
         let is_down = |claim: &Claim| {
             let known = self.claim(&claim.life.node).filter(|_| claim.state.is_active());
@@ -124,8 +125,8 @@ impl Liveness {
         }
     }
 
-    /// Whether this node passes something of `from` on to `to`. That may take a handshake, unless `to`
-    /// is kept.
+    /// Returns whether to forward a message from `from` to `to`. This is rate-limited unless `to`
+    /// is in the active view, because it may need a handshake.
     fn forwards(&mut self, from: NodeId, to: NodeId) -> bool {
         let now = self.now;
         self.overlay.kept().has(&to) || {
@@ -169,12 +170,13 @@ impl Liveness {
         }
     }
 
-    /// Takes in what the peer `from` says of a member; `is_old` if the peer does not bring it as news.
+    /// Applies a member update from the peer `from`. `is_old` means that it is a table entry and
+    /// not recent gossip.
     ///
-    /// That a member is down counts only once it has been suspect about as long as silence takes to
-    /// condemn: whoever finds it says that first, and the member has the time to object. If the
-    /// verdict comes earlier, this node looks into it itself. So no member alone puts out a member that
-    /// answers.
+    /// A down report is accepted only once the member has been suspect for about the suspicion
+    /// timeout, because the accuser gossips the suspicion first and the member needs time to refute
+    /// it. This node verifies an earlier report itself. So no single member can get a responsive
+    /// member declared down.
     fn hear_claim(&mut self, from: NodeId, claim: Claim, is_old: bool) {
         let (node, cause) = (claim.life.node, Cause::Told(from));
         if node == self.life.node {
@@ -203,8 +205,8 @@ impl Liveness {
         }
     }
 
-    /// Keeps in mind that a node is alive whose admission may be on its way, until later news say
-    /// otherwise.
+    /// Remembers that a node is alive although it is not in the roster, since its admission may be
+    /// in transit. A later update can cancel this.
     fn keep_early(&mut self, from: NodeId, claim: Claim) {
         let is_of_node = |known: &Claim| known.life.node == claim.life.node;
         self.early.retain(|(heard, _, known)| {
@@ -216,7 +218,7 @@ impl Liveness {
         }
     }
 
-    /// The roster has changed: takes in what was said of its new members before.
+    /// Applies the buffered updates about members that have since joined the roster.
     pub(super) fn hear_early_claims(&mut self) {
         for (heard, from, claim) in std::mem::take(&mut self.early) {
             if self.table.seat(&claim.life.node).is_none() {
@@ -227,9 +229,11 @@ impl Liveness {
         }
     }
 
-    /// Whether a member was suspected long enough ago to have answered this verdict of the peer `from`.
-    /// That time is short where its port refuses this node, too, and no answer comes through others. It
-    /// is also short for a second peer's verdict, unless the member has just answered this node.
+    /// Returns whether the member has been suspect long enough to have refuted this down report
+    /// from `from`.
+    ///
+    /// The time is short if its port refuses this node too and no indirect response has come. It is
+    /// also short for a second peer's report, unless the member has just responded to this node.
     fn had_time_to_object(&self, from: NodeId, seat: Seat, verdict: &Claim) -> bool {
         let node = verdict.life.node;
         let is_second = |note: &Note| {

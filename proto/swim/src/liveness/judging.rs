@@ -1,4 +1,4 @@
-//! Judging: a claim is taken over into the table, with the reason why the member stands so.
+//! State transitions: applies member updates to the table, and records the reason for each change.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::timers::Step;
 use super::{Evidence, Liveness, LivenessEvent, Return, State, Tried, Why, pace};
 use crate::overlay::Seat;
 
-/// What led to a change.
+/// The source of a state change: a peer's report, or this node's own unanswered probes.
 #[derive(Clone, Copy)]
 pub(super) enum Cause {
     Told(NodeId),
@@ -17,8 +17,8 @@ pub(super) enum Cause {
 }
 
 impl Liveness {
-    /// Believes a claim about another member, unless a later one is known. Answers whether it was
-    /// news. News are passed on, except a goodbye, which travels with its signature.
+    /// Applies an update about another member, unless a later one is known. Returns whether it was
+    /// new. New updates are gossiped, except a leave, which travels as its own signed message.
     pub(super) fn apply(&mut self, claim: Claim, cause: Cause) -> bool {
         let node = claim.life.node;
         let Some(seat) = self.table.seat(&node) else { return false };
@@ -31,13 +31,14 @@ impl Liveness {
         let why = is_change.then(|| self.why(seat, claim.state, restarted, cause));
         let was_watched = claim.state == State::Suspect && self.watches(node);
         self.table.put(seat, claim);
-        // A verdict on a member that was not alive here is taken unchecked. Others would count it as a second one.
+        // A down report for a member that was not alive here is accepted unverified. It is not
+        // gossiped, because others would count it as independent confirmation.
         if claim.state.is_active() || (claim.state == State::Down && from.is_active()) {
             self.news.is_pressing |= known.is_some() || claim.state != State::Alive;
             self.news.queue(seat, &mut self.table);
         }
         if from == State::Suspect {
-            // That suspicion has ended, also where a new one follows it.
+            // The previous suspicion has ended, even if a new one follows.
             let steps = [Step::Insist, Step::Verdict, Step::CheckVerdict, Step::LookInto];
             self.timers.cancel_all(node, &steps);
             self.note(node).condemned_by = None;
@@ -55,14 +56,14 @@ impl Liveness {
         true
     }
 
-    /// Gives a member of which no life is known a new state.
+    /// Changes the state of a member whose generation is unknown.
     pub(super) fn mark_unmet(&mut self, seat: Seat, state: State, why: Why) {
         let (life, from) = (Life::unmet(self.table.id(seat)), self.table.state(seat));
         self.table.put(seat, Claim { life, incarnation: 0, state });
         self.changed(seat, from, why);
     }
 
-    /// Answers what another member says of this node.
+    /// Handles an update about this node, refuting it if necessary.
     pub(super) fn object(&mut self, claim: Claim) {
         if claim.life > self.life {
             return self.outlive(&claim.life);
@@ -78,15 +79,16 @@ impl Liveness {
         self.spread(self.life.node);
     }
 
-    /// Takes up a later life if a peer speaks of a life of this node that is later than the present
-    /// one: this node's disk and boot number were rolled back, and nobody would listen to it.
+    /// Advances past `reported` if a peer knows a later generation of this node than the current
+    /// one. That means that the disk and boot number were rolled back, and peers would ignore this
+    /// node.
     pub(super) fn outlive(&mut self, told: &Life) {
         if *told > self.life && told.is_credible(self.wall_ms) {
             self.take_up(told.successor());
         }
     }
 
-    /// Takes up the next life, since the present one was declared down.
+    /// Moves to the next generation because the current one was declared down.
     pub(super) fn renew(&mut self) {
         self.take_up(self.life.successor());
     }
@@ -97,7 +99,7 @@ impl Liveness {
         self.seek_soon();
     }
 
-    /// Why a member is about to change into the state `to`.
+    /// Returns the reason for a member's upcoming change to the state `to`.
     fn why(&self, seat: Seat, to: State, restarted: bool, cause: Cause) -> Why {
         let from = self.table.state(seat);
         if to == State::Alive && self.table.claim(seat).is_none() {
@@ -131,7 +133,7 @@ impl Liveness {
         }
     }
 
-    /// Acts on the new state of a member, and tells of it.
+    /// Applies the side effects of a member's state change, and emits the event.
     fn changed(&mut self, seat: Seat, from: State, why: Why) {
         let (node, to) = (self.table.id(seat), self.table.state(seat));
         if (from, to) == (State::Unknown, State::Alive) && self.table.since(seat) <= self.started {
@@ -142,7 +144,7 @@ impl Liveness {
         if !to.is_active() || matches!(from, State::Down | State::Left) {
             self.seeking.moved(self.now);
         }
-        // Most members are only met, and need no note.
+        // Most members are only ever seen for the first time, and need no extra state.
         if (from, to) != (State::Unknown, State::Alive) {
             self.watch.forget(node);
             self.timers.cancel_all(node, &[Step::AskWatched]);

@@ -1,32 +1,33 @@
-//! Which members are alive, among the members that the roster names.
+//! The failure detector: tracks which members of the roster are alive.
 //!
-//! Neighbours on a ring watch each other (`watch`). A member that falls silent is asked, directly
-//! and through others, then suspected, and then declared down unless it objects (`doubt`): so far
-//! this is SWIM (Das, Gupta, Motivala: "SWIM: Scalable Weakly-consistent Infection-style Process
-//! Group Membership Protocol", 2002). News travel over the connections that [`crate::overlay`] keeps
-//! (`news`), and neighbours compare what they believe, so that lost news are repaired.
+//! Neighbours on a ring monitor each other with heartbeats (`heartbeat`). A silent member is probed
+//! directly and indirectly, then suspected, and declared down unless it refutes the suspicion
+//! (`suspicion`). This follows SWIM (Das, Gupta, Motivala: "SWIM: Scalable Weakly-consistent
+//! Infection-style Process Group Membership Protocol", 2002). Updates are gossiped over the active
+//! view of [`crate::overlay`] (`broadcast`), and neighbours compare their views to repair lost
+//! updates.
 //!
-//! What this module promises:
-//! - Only members that the roster names are heard, asked or spoken of. A removed node stays out,
-//!   whatever others gossip, and every datagram names the peer that it came from as its sender.
-//! - Each member is watched by two others, whatever the number of members. Each of the two comes
-//!   to a verdict by itself. Only in its first 10 s may a node leave a side unwatched, while its
-//!   neighbour on that side is not met.
-//! - Among hundreds of members, a node judges up to nine times slower while the others are starting,
-//!   for its first minute at most.
-//! - A member that the roster names is sought until it is met, and a member that is away is sought
-//!   for ever, at a bounded rate: any partition heals by itself (`seeking`).
-//! - A node that was declared down wrongly, or whose disk and boot number were rolled back, comes
-//!   back by itself under a later life.
-//! - A host that stood still does not hold its own deafness against others (`timers`).
-//! - Evidence of a death, such as a refused port, makes this node ask sooner, and is never a
-//!   verdict by itself.
-//! - Nobody but a node itself says that it left (`goodbye`).
-//! - An idle node sends one beat of 23 bytes every 0.7 s, and one more every 6 s.
-//! - A member with which nothing happens takes 25 bytes of memory.
+//! Guarantees:
+//! - Only roster members are listened to, probed or gossiped about. A removed node stays out
+//!   whatever others gossip, and each datagram's sender must be the peer that it came from.
+//! - Each member is monitored by two others at any cluster size, and each of the two decides
+//!   independently. Only in its first 10 s may a node leave one side unmonitored, while it has not
+//!   seen that neighbour.
+//! - With hundreds of members, timeouts are up to nine times longer while the others are starting,
+//!   for at most the node's first minute.
+//! - Members not yet seen are contacted until they respond, and down members are contacted forever
+//!   at a bounded rate, so every partition heals (`reconnect`).
+//! - A node that was wrongly declared down, or whose disk and boot number were rolled back, rejoins
+//!   automatically under a later generation.
+//! - A host that stalled does not blame others for the messages that it missed (`timers`).
+//! - Evidence of a failure, such as a refused port, only triggers an earlier probe, and never
+//!   declares a member down by itself.
+//! - Only a node itself can announce that it left (`leave`).
+//! - An idle node sends one 23-byte heartbeat every 0.7 s, and one more every 6 s.
+//! - An uneventful member takes 25 bytes of memory.
 //!
-//! The core holds no clock: every input says what time it is, and [`Liveness::next_deadline`] when
-//! [`Liveness::expired`] is to be called. A later call does no harm.
+//! The detector has no clock. Every input carries the current time, and [`Liveness::next_deadline`]
+//! says when to call [`Liveness::expired`]. Calling it late is harmless.
 
 mod codec;
 mod doubt;
@@ -63,35 +64,36 @@ use crate::overlay::{Kept, Overlay, Ring};
 pub use self::codec::DATAGRAM_MAX;
 pub use self::standing::{Evidence, LivenessEvent, Return, Standing, State, Tried, Why};
 
-/// What is to be done after an input.
+/// The actions to perform after an input.
 #[derive(Debug, Default, PartialEq, Eq)]
 #[must_use]
 pub struct Outputs {
-    /// Datagrams of at most [`DATAGRAM_MAX`] bytes. They may be lost. Where there is no connection,
-    /// one is opened.
+    /// Datagrams to send, each at most [`DATAGRAM_MAX`] bytes. Delivery is unreliable. A connection
+    /// is opened if there is none.
     pub send: Vec<(NodeId, Vec<u8>)>,
-    /// One more datagram, which gets no answer. If the transport confirms its packet, call
-    /// [`Liveness::confirmed`] before the next [`Liveness::expired`]; otherwise the member is asked.
+    /// A heartbeat, which gets no reply. If the transport acknowledges its packet, call
+    /// [`Liveness::confirmed`] before the next [`Liveness::expired`]; otherwise the member is
+    /// probed.
     pub beat: Option<(NodeId, Vec<u8>)>,
-    /// A member whose replica seems to hold something else: see [`Liveness::mark`].
+    /// A member whose replica appears to differ from ours; see [`Liveness::mark`].
     pub differs: Option<NodeId>,
-    /// What changed.
+    /// Member state changes.
     pub notify: Vec<LivenessEvent>,
 }
 
-/// Why a datagram was not listened to. Nothing changed by it.
+/// The reason that a datagram was rejected. The detector's state is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// Not a liveness datagram of a version that this agent speaks.
+    /// The datagram is malformed or of an unsupported version.
     #[error("not a liveness datagram of a version that this agent speaks")]
     Malformed,
-    /// It names another sender than the peer that it came from, or another receiver.
+    /// The sender is not the peer that the datagram came from, or the receiver is another node.
     #[error("the datagram names another sender or receiver")]
     Misattributed,
-    /// A goodbye that its node did not sign, or one more than its bearer may bring.
+    /// A leave message has an invalid signature, or its forwarder exceeded the rate limit.
     #[error("the goodbye is not signed by its node, or the peer brings too many")]
     Unsigned,
-    /// It comes from, or is about, a node that the roster does not name: perhaps not yet.
+    /// The datagram is from or about a node that is not, or not yet, in the roster.
     #[error("the roster names no such node")]
     Stranger,
 }
@@ -101,29 +103,29 @@ pub struct Liveness {
     life: Life,
     incarnation: Incarnation,
     now: Duration,
-    /// The wall clock at the latest input. It only bounds which lives are believed.
+    /// The wall-clock time of the latest input. Only used to bound plausible generations.
     wall_ms: u64,
-    /// When the roster first named other members.
+    /// When the roster first contained other members.
     started: Duration,
     rng: StdRng,
     timers: Timers,
     table: Table,
-    /// For the members with which this node has had to do. Bounded by the roster.
+    /// Extra state for the members that this node has interacted with. Bounded by the roster.
     notes: BTreeMap<NodeId, Note>,
     overlay: Overlay,
     watch: Watch,
     news: News,
     seeking: Seeking,
-    /// What was said of nodes that the roster does not name yet: when, by whom, and what.
+    /// Updates about nodes that are not in the roster yet, each with its arrival time and sender.
     early: VecDeque<(Duration, NodeId, Claim)>,
-    /// Whether this node said goodbye. It is silent from then on.
+    /// Whether this node has sent its leave message. It sends nothing afterwards.
     gone: bool,
     outputs: Outputs,
 }
 
 impl Liveness {
-    /// The detector of node `me` in its start number `boot`, which is larger than any before and
-    /// not zero. It keeps at most `kept_max` members: see [`crate::overlay`].
+    /// Creates the detector for node `me`. `boot` must be non-zero and larger than at any earlier
+    /// start. `kept_max` limits the active view; see [`crate::overlay`].
     pub fn new(me: NodeId, boot: u64, kept_max: usize, rng: StdRng) -> Self {
         Self {
             life: Life { node: me, boot: boot.max(BOOT_UNMET + 1), renewal: 0 },
@@ -145,7 +147,7 @@ impl Liveness {
         }
     }
 
-    /// How every member but this node stands, by id.
+    /// Returns the status of every other member, ordered by ID.
     pub fn standings(&self) -> impl Iterator<Item = (NodeId, Standing)> {
         self.table.others().map(|seat| {
             let node = self.table.id(seat);
@@ -153,24 +155,25 @@ impl Liveness {
         })
     }
 
-    /// The members with which this node keeps a connection. It may change with every input.
+    /// Returns the active view: the members that this node stays connected to. Any input may change
+    /// it.
     pub fn kept(&self) -> &Kept {
         self.overlay.kept()
     }
 
-    /// When [`Liveness::expired`] is to be called, on the clock of [`Now::mono`]. It changes with
-    /// every input.
+    /// Returns when to call [`Liveness::expired`], on the [`Now::mono`] clock. Any input may change
+    /// it.
     pub fn next_deadline(&self) -> Option<Duration> {
         self.timers.next_deadline()
     }
 
-    /// By how much this host is slower than it should be, from 1 to 9: Lifeguard's local health
-    /// multiplier. Work that can wait should wait as many times longer.
+    /// Returns Lifeguard's local health multiplier, from 1 to 9: how much slower than normal this
+    /// host is. Deferrable work should wait that many times longer.
     pub fn local_health_multiplier(&self) -> u32 {
         self.timers.multiplier()
     }
 
-    /// The roster names these members; this node may be among them or not.
+    /// Sets the members from the roster. `ring` may or may not contain this node.
     pub fn members(&mut self, now: Now, ring: Ring) -> Outputs {
         if self.wake(now) {
             if self.table.len() == 1 {
@@ -192,8 +195,8 @@ impl Liveness {
         self.settle()
     }
 
-    /// A connection with `node` stands, with this round trip. If the member was away, it is asked at
-    /// once.
+    /// Reports an established connection to `node` and its round-trip time. A member that was away
+    /// is contacted immediately.
     pub fn met(&mut self, now: Now, node: NodeId, rtt: Duration) -> Outputs {
         if self.wake(now) && self.table.seat(&node).is_some() {
             self.overlay.measured(node, rtt);
@@ -205,11 +208,11 @@ impl Liveness {
         self.settle()
     }
 
-    /// The time of [`Liveness::next_deadline`] has come, or is past.
+    /// Runs the timers that are due. Call it at or after [`Liveness::next_deadline`].
     pub fn expired(&mut self, now: Now) -> Outputs {
         self.wake(now);
         while let Some(alarm) = self.timers.due(self.now) {
-            // An alarm may depend on what the one before it changed.
+            // A timer may depend on the changes made by the previous one.
             self.overlay.settle();
             match alarm {
                 Alarm::Beat => self.beat(),
@@ -230,16 +233,16 @@ impl Liveness {
         self.settle()
     }
 
-    /// Takes note of the time. Answers whether this node still takes part.
+    /// Advances the clock at the start of an input. Returns `false` if this node has left.
     fn wake(&mut self, now: Now) -> bool {
-        // A clock that goes back is a mistake of the shell; standing still is the harmless reading.
+        // Time going backwards is a bug in the caller. Treating it as standing still is harmless.
         self.now = self.now.max(now.mono);
         self.wall_ms = now.wall_ms;
         self.timers.notice_stall(self.now);
         !self.gone
     }
 
-    /// Ends an input: sets the alarms that the new state asks for.
+    /// Ends an input: schedules the timers that the new state needs, and returns the outputs.
     fn settle(&mut self) -> Outputs {
         if !self.gone {
             self.overlay.settle();
@@ -254,7 +257,7 @@ impl Liveness {
         self.notes.entry(node).or_default()
     }
 
-    /// What this node believes of another member, if it knows one of its lives.
+    /// Returns the current record of another member, if one of its generations is known.
     fn claim(&self, node: &NodeId) -> Option<Claim> {
         self.table.claim(self.table.seat(node)?)
     }
@@ -275,8 +278,7 @@ impl Liveness {
             .push((node, Datagram { src, incarnation, dst, message, claims }.encode()));
     }
 
-    /// Sets an alarm about a member: after `base`, or later if the way to the member is long or this
-    /// host is slow.
+    /// Sets a timer for a member. `base` is extended for a long round trip or a slow local host.
     fn wait_for(&mut self, node: NodeId, step: Step, base: Duration) {
         self.timers.set(self.now + self.patience(base, &node), Alarm::About(node, step));
     }
@@ -285,7 +287,7 @@ impl Liveness {
         self.time_to_answer(base, node) * self.timers.multiplier()
     }
 
-    /// `base`, or longer if the way to the member is long.
+    /// Returns `base`, or 1.5 round trips to the member if that is longer.
     fn time_to_answer(&self, base: Duration, node: &NodeId) -> Duration {
         base.max(self.rtt(node).unwrap_or_default().mul_f64(1.5))
     }

@@ -1,14 +1,15 @@
-//! Telling others: news, tables for members that ask, and challenges.
+//! Gossip: disseminates member updates, sends the table on request, and issues challenges.
 //!
-//! A node passes on whatever changes its table, over kept connections. A few news go to many
-//! members, twice, since a verdict depends on them; among more than 400 members, a verdict first
-//! goes to all kept ones. Many news at once, as after a cold start, go to three members, once, and so
-//! does the news that a member was first met. What is lost shows in the beats, and a table repairs it.
+//! A node gossips every change to its table over the active view. A small batch of updates goes to
+//! many members, twice, because failure detection depends on it; with more than 400 members, a down
+//! update first goes to the whole active view. A large batch, as after a cold start, goes to three
+//! members once, and so do first sightings. Heartbeats reveal lost updates, and a table exchange
+//! repairs them.
 //!
-//! A table may say that a member is down which is alive here: its sender may have been cut off. That
-//! is no reason to suspect the member. This node passes the claim on as a *challenge* instead. If
-//! the member lives, it hears of it and takes up a new life, which all believe. If it does not, this
-//! node asks it.
+//! A peer's table may list a member as down that is alive here, for example if the peer was
+//! partitioned. That is no reason for suspicion, so this node forwards the entry as a *challenge*.
+//! A live member receives it and moves to a new generation, which everyone accepts. Otherwise this
+//! node probes the member.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -23,23 +24,24 @@ use super::timers::Alarm;
 use super::{Evidence, Liveness, State, pace};
 use crate::overlay::{KEPT_MAX, Seat, Side};
 
-/// What waits to be told.
+/// The updates, tables and challenges that are waiting to be sent.
 #[derive(Debug, Default)]
 pub(super) struct News {
-    /// The seats whose rows have changed, each once.
+    /// Ring indexes of the changed rows, without duplicates.
     queued: VecDeque<Seat>,
-    /// Whether any of them is more than that a member was first met.
+    /// Whether any queued update is more than a first sighting.
     pub(super) is_pressing: bool,
-    /// The members that were told of last time, and are told of once more.
+    /// The members whose updates were sent in the last round and will be sent once more.
     again: Vec<NodeId>,
-    /// The members that get the table, each with the seat at which its next part begins.
+    /// The members that are receiving the table, each with the ring index of its next part.
     feeds: Vec<(NodeId, Seat)>,
-    /// The challenged lives, and since when each is challenged. Bounded by the roster.
+    /// The challenged generations, each with the start time of the challenge. Bounded by the
+    /// roster.
     challenged: BTreeMap<NodeId, (Life, Duration)>,
-    /// The challenged members that the others were not told of yet.
+    /// The challenges that have not been gossiped yet.
     untold: VecDeque<NodeId>,
-    /// When something was told last. A mere repetition does not count, or a verdict would wait behind
-    /// the repetition of its suspicion.
+    /// When the last gossip was sent. Retransmissions do not count, or a down update would wait
+    /// behind the retransmission of its suspicion.
     told: Option<Duration>,
 }
 
@@ -50,7 +52,7 @@ impl News {
         }
     }
 
-    /// Empties the queue, whose seats are about to change.
+    /// Drains the queue as node IDs, because the ring indexes are about to change.
     pub(super) fn take_queued(&mut self, table: &mut Table) -> Vec<NodeId> {
         self.take(usize::MAX, table).into_iter().map(|seat| table.id(seat)).collect()
     }
@@ -68,12 +70,12 @@ impl News {
         self.again.is_empty() && !self.has_fresh()
     }
 
-    /// Whether anything waits that is no repetition.
+    /// Returns whether anything other than a retransmission is waiting.
     fn has_fresh(&self) -> bool {
         !self.queued.is_empty() || !self.feeds.is_empty() || !self.untold.is_empty()
     }
 
-    /// Whether only first meetings wait to be told, and there is room for more of them.
+    /// Returns whether only first sightings are waiting, and the batch is not full.
     fn can_wait(&self) -> bool {
         let are_meetings = !self.is_pressing && self.again.is_empty();
         let has_room = self.queued.len() < pace::TOLD_AT_ONCE;
@@ -82,20 +84,21 @@ impl News {
 }
 
 impl Liveness {
-    /// Passes on how a member, or this node itself, stands.
+    /// Queues an urgent update about a member or about this node.
     pub(super) fn spread(&mut self, node: NodeId) {
         self.news.is_pressing = true;
         self.queue(node);
     }
 
-    /// Puts a member's row among the news.
+    /// Queues a member's row for gossip.
     pub(super) fn queue(&mut self, node: NodeId) {
         if let Some(seat) = self.table.ring().seat(&node) {
             self.news.queue(seat, &mut self.table);
         }
     }
 
-    /// The first news after a calm leave at once, those of a storm together.
+    /// Schedules the next gossip round. The first update after a quiet period is sent at once; a
+    /// burst is batched.
     pub(super) fn keep_gossiping(&mut self) {
         if !self.news.is_empty() {
             let gathers = self.overlay.kept().is_partial && self.news.can_wait();
@@ -168,7 +171,7 @@ impl Liveness {
         }
     }
 
-    /// Answers a member that announced itself.
+    /// Responds to an announcement with the requested member states.
     pub(super) fn feed(&mut self, node: NodeId, wanted: Wanted) {
         let active = |claim: &Claim| claim.state.is_active() && claim.life.node != node;
         let claims = match wanted {
@@ -186,8 +189,8 @@ impl Liveness {
         self.send(node, Message::Feed, claims);
     }
 
-    /// Begins to send a member the whole table. Answers `false` if it has just got it, or if too many
-    /// members are getting it.
+    /// Starts sending the whole table to a member. Returns `false` if it received the table
+    /// recently, or if too many transfers are running.
     fn begin_table(&mut self, node: NodeId) -> bool {
         let (now, feeds) = (self.now, &self.news.feeds);
         let has_room = feeds.len() < pace::TABLES_MAX && feeds.iter().all(|(to, _)| *to != node);
@@ -200,7 +203,7 @@ impl Liveness {
         begins
     }
 
-    /// Another member holds this life for down, and did not bring that as news.
+    /// Challenges a generation that a peer's table, rather than recent gossip, lists as down.
     pub(super) fn challenge(&mut self, life: Life) {
         let is_stale = self.claim(&life.node).is_none_or(|known| known.life > life);
         let known = self.news.challenged.get(&life.node);
@@ -214,7 +217,7 @@ impl Liveness {
         self.timers.set_by(self.now + pace::CHALLENGE, Alarm::Challenges);
     }
 
-    /// Asks the challenged members that have not taken up a new life in time.
+    /// Probes the challenged members that have not moved to a new generation in time.
     pub(super) fn follow_challenges(&mut self) {
         let patience = pace::CHALLENGE * self.timers.multiplier();
         for (node, (life, since)) in std::mem::take(&mut self.news.challenged) {

@@ -1,8 +1,10 @@
-//! Seeking: members that are away are asked for ever, at a bounded rate, so that any partition heals.
+//! Reconnection: absent members are contacted forever at a bounded rate, so that every partition
+//! heals.
 //!
-//! Of the members that were not met yet, a node asks only those that it keeps, and hears of the rest
-//! from them: from their tables, and once it has met most members, by naming the missing ones.
-//! A node that reaches no member at all for some seconds goes through the whole roster.
+//! Of the members that it has not seen yet, a node contacts only those in its active view. It
+//! learns about the rest from their tables and, once it has seen most members, by querying the
+//! missing ones by ID. A node that reaches no member for a few seconds goes through the whole
+//! roster.
 
 use std::time::Duration;
 
@@ -15,28 +17,27 @@ use super::timers::Alarm;
 use super::{Liveness, State, Why, pace};
 use crate::overlay::{DIALLED_WITHIN, Seat, Side, dials_first};
 
-/// How far a node has come with its seeking.
+/// Progress of the attempts to reach unseen and absent members.
 #[derive(Debug, Default)]
 pub(super) struct Seeking {
-    /// The kept member and the member that is away which were asked last. Each node begins behind
-    /// its own id, so that different nodes ask different members.
+    /// Round-robin cursors for the active view and (below) for absent members. Each node starts
+    /// after its own ID, so that different nodes contact different members.
     last_kept: Option<NodeId>,
     last_away: Option<NodeId>,
-    /// The missing member that this node named to a peer last.
+    /// Round-robin cursor for the unseen members that are queried by ID.
     last_named: Option<NodeId>,
-    /// When members that are away are asked next.
+    /// When absent members are contacted next.
     away_due: Duration,
-    /// When a member went away or came back last.
+    /// When a member last went away or came back.
     moved: Duration,
-    /// How often the whole table was asked for since the roster changed, and when that may be done
-    /// again.
+    /// The number of table requests since the roster changed, and the earliest time for the next.
     tables: (u32, Duration),
-    /// When this node last met one of the members that the roster named at its start.
+    /// When this node last saw a member of its initial roster for the first time.
     pub(super) met: Option<Duration>,
 }
 
 impl Seeking {
-    /// A member went away or came back, so others may follow.
+    /// Records that a member went away or came back, so others may follow.
     pub(super) fn moved(&mut self, now: Duration) {
         self.moved = now;
         self.away_due = self.away_due.min(now + pace::SEEK_AWAY);
@@ -44,7 +45,7 @@ impl Seeking {
 }
 
 impl Liveness {
-    /// The roster has changed.
+    /// Starts looking for unseen members after a roster change.
     pub(super) fn begin_seeking(&mut self) {
         if self.table.count(State::Unknown) > 0 {
             self.seeking.tables.0 = 0;
@@ -54,15 +55,16 @@ impl Liveness {
         }
     }
 
-    /// Whether the other members seem to be starting, too: some are not met yet, and one was met a
-    /// moment ago. Their hosts are busy then, so this node stays as patient as it was at its start.
+    /// Returns whether other members appear to be starting too: some are unseen, and one appeared
+    /// recently. Their hosts are then busy, so this node keeps its longer startup timeouts.
     pub(super) fn are_others_starting(&self) -> bool {
         self.table.count(State::Unknown) > 0
             && self.seeking.met.is_some_and(|met| self.now < met + pace::UNKNOWN_PATIENCE)
             && self.now < self.started + pace::ALL_STARTED
     }
 
-    /// This node was taken for down, so the members that it takes for down may be back, too.
+    /// Contacts absent members immediately. This node was considered down, so the members that it
+    /// considers down may be reachable again too.
     pub(super) fn seek_soon(&mut self) {
         self.seeking.away_due = self.now;
     }
@@ -71,7 +73,7 @@ impl Liveness {
         if self.table.count(State::Unknown) > 0 {
             let wait = pace::SEEK_UNKNOWN * self.timers.multiplier();
             self.timers.set_by(self.now + wait, Alarm::Seek);
-            // The next table is asked for in time, also where the turns are far apart.
+            // Request the next table on time, even if the regular rounds are far apart.
             if self.seeking.tables.1 > self.now {
                 self.timers.set_by(self.seeking.tables.1, Alarm::Seek);
             }
@@ -101,7 +103,7 @@ impl Liveness {
         self.table.count(State::Down) + self.table.count(State::Left)
     }
 
-    /// Asks a few kept members that were not met yet, in turn.
+    /// Contacts a few unseen members of the active view, in rotation.
     fn seek_kept(&mut self) {
         let (kept, last) = (&self.overlay.kept().members, self.seeking.last_kept);
         let turn = kept.partition_point(|node| *node <= last.unwrap_or(self.life.node));
@@ -112,8 +114,8 @@ impl Liveness {
         }
     }
 
-    /// Whether a kept member is not met yet, and this node is to call it. A call dials, so among many
-    /// members it waits for a member that dials first.
+    /// Returns whether this node should contact an unseen member of its active view. That opens a
+    /// connection, so with a partial view it first waits if the other side is meant to dial.
     fn is_called(&self, node: &NodeId) -> bool {
         let Some(seat) = self.table.seat(node) else { return false };
         let waits = self.overlay.kept().is_partial
@@ -122,16 +124,17 @@ impl Liveness {
         self.table.claim(seat).is_none() && !waits
     }
 
-    /// Whether the roster first named a member that is not met yet less than this time ago.
+    /// Returns whether an unseen member joined the roster less than `time` ago, scaled by the local
+    /// health multiplier.
     fn is_named_within(&self, seat: Seat, time: Duration) -> bool {
         self.now < self.table.since(seat) + time * self.timers.multiplier()
     }
 
-    /// Asks a few members that are away, in turn. Where many nodes seek few members, each of them
-    /// asks more rarely.
+    /// Contacts a few absent members, in rotation. If many nodes look for few members, each does so
+    /// less often.
     fn seek_away(&mut self) {
         let alive = self.table.count(State::Alive);
-        // On a late host the first handshakes take seconds, and more dials would only delay them.
+        // On a slow host the first handshakes take seconds, and more dials would only delay them.
         let has_waited = self.now >= self.started + pace::SEEK_AWAY * self.timers.multiplier();
         let unmet = if alive == 0 && has_waited { self.table.count(State::Unknown) } else { 0 };
         let share = ((self.away() + unmet) * pace::SEEKERS) as f64 / (alive + 1) as f64;
@@ -148,7 +151,7 @@ impl Liveness {
         }
     }
 
-    /// Asks a member that is alive about the members that were not met yet.
+    /// Queries a live member about the members that have not been seen yet.
     fn ask_around(&mut self) {
         let kept = self.overlay.kept();
         let Some(node) = kept.alive.choose(&mut self.rng).copied().or(kept.next) else { return };
@@ -163,8 +166,8 @@ impl Liveness {
         }
     }
 
-    /// Names members that were not met yet to `node`, in turn. Where most members are met, a random part
-    /// of its table would seldom hold the others.
+    /// Queries `node` for unseen members by ID, in rotation. Once most members are known, a random
+    /// part of its table would rarely contain the rest.
     fn ask_by_name(&mut self, node: NodeId) {
         let has_just_joined = |seat| {
             self.table.since(seat) > self.started && self.is_named_within(seat, pace::NEWS_FIRST)
@@ -179,7 +182,7 @@ impl Liveness {
         }
     }
 
-    /// All other members, once around the ring, beginning behind the one that had the last turn.
+    /// Iterates once around the ring over all other members, starting after `last`.
     fn in_turn(&self, last: Option<NodeId>) -> impl Iterator<Item = Seat> {
         let me = self.table.me();
         let from = last.and_then(|node| self.table.seat(&node)).unwrap_or(me);
@@ -190,14 +193,13 @@ impl Liveness {
         self.table.others().filter(|seat| self.table.state(*seat) == State::Unknown)
     }
 
-    /// Declares the members down that nobody met in time. Where this host is late, they have more
-    /// time.
+    /// Declares down the members that were not seen in time. They get longer if this host is slow.
     pub(super) fn give_up(&mut self) {
         let patience = pace::unknown_patience(self.table.len()) * self.timers.multiplier();
         for seat in self.unknown().collect::<Vec<_>>() {
             let deadline = self.table.since(seat) + patience;
             if self.now < deadline {
-                // The patience may be shorter after the next beat.
+                // The timeout may shrink after the next heartbeat.
                 self.timers.set_by(deadline.min(self.now + pace::BEAT), Alarm::GiveUp);
             } else {
                 self.mark_unmet(seat, State::Down, Why::NeverHeard);

@@ -1,4 +1,4 @@
-//! How a node stands, in words that a person can act on.
+//! Member status: the state, and a reason that an operator can act on.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,24 +6,24 @@ use std::time::Duration;
 use peerage_types::id::NodeId;
 use peerage_types::time::HowLong;
 
-/// What is believed of a member.
+/// The liveness state of a member, as seen by this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
-    /// The roster names it, and it was not heard of yet. This lasts three seconds, or longer among
-    /// hundreds of members.
+    /// In the roster but not seen yet. This lasts up to three seconds, or longer with hundreds of
+    /// members.
     Unknown,
-    /// It answers, itself or through another member.
+    /// Responds directly or through another member.
     Alive,
-    /// It did not answer; it has a moment left to object before it is down.
+    /// Did not respond, and will be declared down unless it refutes the suspicion.
     Suspect,
-    /// It answers neither this node nor others.
+    /// Responds neither to this node nor to others.
     Down,
-    /// It said goodbye: its agent was stopped.
+    /// Sent a leave message because its agent was stopped.
     Left,
 }
 
 impl State {
-    /// Whether a member in this state is alive, or may still be.
+    /// Returns whether the member is alive or only suspect.
     pub fn is_active(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
     }
@@ -41,82 +41,82 @@ impl fmt::Display for State {
     }
 }
 
-/// Evidence of a member's death.
+/// Evidence that a member has failed, from weakest to strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Evidence {
-    /// It did not answer the member that watches it.
+    /// It did not respond to the member that monitors it.
     Missed,
-    /// It was dialled and did not answer, or its connection broke. This is a kind of silence, so it
-    /// has as much time to object as a member that missed a beat.
+    /// A dial timed out or the connection broke. This is a form of silence, so the member gets as
+    /// long to refute as after a missed heartbeat.
     Unreachable,
-    /// Its host answered that nobody listens at its port.
+    /// Its host reported that nothing is listening on its port.
     Refused,
 }
 
-/// What was tried in vain since a member was last heard of.
+/// The unanswered probes since a member was last heard from.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tried {
-    /// How often it was asked directly.
+    /// The number of direct probes.
     pub probes: u32,
-    /// Over how long a time.
+    /// The time that the probes spanned.
     pub over: Duration,
-    /// Members that were asked to try, at most six.
+    /// The members asked for an indirect probe, at most six.
     pub through: Vec<NodeId>,
 }
 
-/// How a member that was away comes back.
+/// How an absent member came back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Return {
-    /// Its agent started anew, with its host or without.
+    /// Its agent restarted, with or without its host.
     Restarted,
-    /// The same run of its agent, which took this node for lost meanwhile: it was up, and the
-    /// network failed.
+    /// Its agent kept running and considered this node down, so the network had failed.
     CutOff,
-    /// The same run of its agent: the network failed, or the host stood still.
+    /// Its agent kept running, so either the network failed or the host stalled.
     SameBoot,
 }
 
-/// Why a member stands as it does.
+/// The reason for a member's current state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Why {
-    /// The roster named it just now.
+    /// It was just added to the roster.
     Taught,
-    /// It was heard of for the first time.
+    /// It was seen for the first time.
     Met,
-    /// It answered after it was suspected.
+    /// It responded after being suspected.
     Answered,
-    /// It came back after it had been away for `after`.
+    /// It came back after an absence.
     Back {
-        /// How long it was away; zero where it was back before it was missed.
+        /// How long it was away; zero if it was back before its absence was detected.
         after: Duration,
-        /// How.
+        /// How it came back.
         how: Return,
     },
-    /// This node asked it and heard nothing, nor did the members that were asked to try.
+    /// It responded neither to direct nor to indirect probes.
     NoAnswer {
-        /// What was tried.
+        /// The unanswered probes.
         tried: Tried,
     },
-    /// Another member says that it is suspect or down.
+    /// Another member reported it as suspect or down.
     Told {
-        /// The member that told this node; perhaps it was told, too.
+        /// The member that sent the report, which may itself have forwarded it.
         by: NodeId,
-        /// How long this node has heard nothing from it; none where the two had not spoken lately.
+        /// Time since this node last heard from it; `None` if the two had not communicated
+        /// recently.
         silent: Option<Duration>,
     },
-    /// Its host answered that nobody listens at its port, and it did not answer.
+    /// Its host reported that nothing is listening on its port, and it did not respond to probes.
     Refused {
-        /// What was tried.
+        /// The unanswered probes.
         tried: Tried,
     },
-    /// It said goodbye.
+    /// It sent a leave message.
     Goodbye,
-    /// Nothing was heard of it since this agent started.
+    /// It has not been seen since this agent started.
     NeverHeard,
 }
 
 impl Why {
-    /// The reason in words; `name` gives the name of each node in it.
+    /// Describes the reason for an operator. `name` gives the display name of a node.
     pub fn in_words(&self, name: impl Fn(&NodeId) -> String) -> String {
         match self {
             Self::Taught => "newly in the roster".into(),
@@ -171,36 +171,36 @@ impl Tried {
     }
 }
 
-/// How a member stands now.
+/// The current status of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Standing {
-    /// What is believed of it.
+    /// The liveness state.
     pub state: State,
-    /// Since when, on the clock of [`peerage_types::time::Now::mono`].
+    /// When it entered this state, on the [`peerage_types::time::Now::mono`] clock.
     pub since: Duration,
-    /// Why.
+    /// The reason for this state.
     pub why: Why,
-    /// The boot number of its latest known life; none where it was not met yet.
+    /// The boot number of its latest known generation; `None` if it has not been seen yet.
     pub boot: Option<u64>,
     /// Whether it was alive at any time since this agent started.
     pub was_alive: bool,
-    /// When it was heard from directly, on the clock of [`peerage_types::time::Now::mono`]. Only the two
-    /// watched members are heard all the time.
+    /// When it was last heard from directly, on the [`peerage_types::time::Now::mono`] clock. Only
+    /// the two monitored members are heard from continuously.
     pub heard: Option<Duration>,
-    /// The member through which it answered, while it does not answer directly.
+    /// The member through which it responds, while it does not respond directly.
     pub through: Option<NodeId>,
 }
 
-/// A change of what is believed of a member.
+/// A change in a member's liveness state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LivenessEvent {
     /// The member.
     pub node: NodeId,
-    /// What was believed before. It equals `to` where a node restarted faster than it was missed.
+    /// The previous state. Equals `to` if the node restarted before its absence was detected.
     pub from: State,
-    /// What is believed now.
+    /// The new state.
     pub to: State,
-    /// Why.
+    /// The reason for the change.
     pub why: Why,
 }
 

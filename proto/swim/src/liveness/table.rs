@@ -1,5 +1,5 @@
-//! What a node believes of each member: a short row for every member, and a note for the few with
-//! which it has had to do.
+//! The membership table: a compact row for every member, and extra state for the few that this node
+//! has interacted with.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use super::identity::{BOOT_UNMET, Claim, Incarnation, Life};
 use super::{Evidence, Standing, State, Tried, Why};
 use crate::overlay::{Presence, Ring, Seat, leading_bits, mixed};
 
-/// One member. A Data Center has as many rows as its members squared, so a row is kept small.
+/// The state of one member. It is kept small, because the cluster-wide number of rows is quadratic
+/// in the number of members.
 #[derive(Debug, Clone, Copy)]
 struct Row {
     boot: u64,
@@ -21,57 +22,59 @@ struct Row {
     flags: u8,
 }
 
-/// The member was alive at some time.
+/// Flag: the member has been alive at some point.
 const WAS_ALIVE: u8 = 1;
 
-/// The row waits to be passed on.
+/// Flag: the row is queued for gossip.
 const QUEUED: u8 = 2;
 
-/// What else is known of a member.
+/// Extra per-member state, allocated on demand.
 #[derive(Debug, Default)]
 pub(super) struct Note {
-    /// Why it stands as it does; `None` where it was just taught or met.
+    /// The reason for its state; `None` if it was only added to the roster or seen for the first
+    /// time.
     pub(super) why: Option<Why>,
-    /// When it was heard from directly.
+    /// When it was last heard from directly.
     pub(super) heard: Option<Duration>,
-    /// When it was visited.
+    /// When this node last sent it a periodic visit.
     pub(super) visited: Option<Duration>,
-    /// When it was sent the whole table.
+    /// When it was last sent the whole table.
     pub(super) fed: Option<Duration>,
-    /// The member through which it answered, while it does not answer directly.
+    /// The member through which it responds, while it does not respond directly.
     pub(super) through: Option<NodeId>,
-    /// Since when it was asked in vain, and how. `over` is not filled in.
+    /// When the unanswered probes began, and their record. `over` is not filled in.
     pub(super) tried: Option<(Duration, Tried)>,
-    /// The evidence against it, while this node looks into it or until the member is alive again.
+    /// The evidence against it, kept while it is being probed and until it is alive again.
     pub(super) doubt: Option<Evidence>,
-    /// When a peer last said that the port of this member refuses it.
+    /// When a peer last reported that this member's port refused it.
     pub(super) refused_peer: Option<Duration>,
-    /// Until when evidence against it is ignored, because it answered in spite of earlier evidence.
+    /// The end of the cooldown in which evidence is ignored, because it responded despite earlier
+    /// evidence.
     pub(super) trusted_until: Duration,
-    /// The first peer that said too early, in the present suspicion, that it is down. It is not noted
-    /// where all members are kept: there a node checks each verdict at little cost.
+    /// The first peer that prematurely reported it as down during the current suspicion. Unused
+    /// with a full view, where verifying each report is cheap.
     pub(super) condemned_by: Option<NodeId>,
-    /// Whether it took this node for lost while it was away.
+    /// Whether it considered this node down while it was away.
     pub(super) missed_us: bool,
-    /// How often the verdict on it was put off.
+    /// How many times its suspicion timeout was extended.
     pub(super) reprieves: u8,
-    /// The latest of its lives whose goodbye was passed on.
+    /// Its latest generation whose leave message was forwarded.
     pub(super) goodbye: Option<Life>,
-    /// How many goodbyes it may bring.
+    /// Rate limiter for the leave messages that it sends or forwards.
     pub(super) goodbyes: Option<Bucket>,
-    /// How many of its questions may be passed on to members that are not kept.
+    /// Rate limiter for forwarding its probes to members outside the active view.
     pub(super) forwards: Option<Bucket>,
 }
 
-/// The rows of all members, by seat. The row of this node itself says nothing.
+/// The rows of all members, by ring index. This node's own row is unused.
 #[derive(Debug)]
 pub(super) struct Table {
     ring: Ring,
     me: Seat,
     rows: Vec<Row>,
-    /// How many other members are in each state.
+    /// The number of other members in each state.
     counts: [usize; 5],
-    /// The sum of the hashes of the lives that are alive or suspect.
+    /// The sum of the hashes of all alive or suspect generations.
     view: u32,
 }
 
@@ -81,7 +84,7 @@ impl Table {
         Self { ring: Ring::from_iter([me]), me: 0, rows, counts: [0; 5], view: 0 }
     }
 
-    /// Takes over the members of a ring. New members are unknown. Returns the members that are gone.
+    /// Replaces the member set. New members start as unknown. Returns the removed members.
     pub(super) fn reseat(&mut self, ring: Ring, now: Duration) -> Vec<NodeId> {
         let (ring, me) = ring.with(self.id(self.me));
         let row = |id| self.ring.seat(id).map_or(Row::unknown(now), |seat| self.rows[seat]);
@@ -99,12 +102,12 @@ impl Table {
         &self.ring
     }
 
-    /// The seat of this node.
+    /// Returns this node's ring index.
     pub(super) fn me(&self) -> Seat {
         self.me
     }
 
-    /// How many members there are, this node included.
+    /// Returns the number of members, including this node.
     pub(super) fn len(&self) -> usize {
         self.rows.len()
     }
@@ -113,12 +116,12 @@ impl Table {
         self.ring.ids()[seat]
     }
 
-    /// The seat of another member.
+    /// Returns the ring index of another member.
     pub(super) fn seat(&self, node: &NodeId) -> Option<Seat> {
         self.ring.seat(node).filter(|seat| *seat != self.me)
     }
 
-    /// The seats of the other members.
+    /// Iterates over the ring indexes of the other members.
     pub(super) fn others(&self) -> impl Iterator<Item = Seat> + use<> {
         (0..self.me).chain(self.me + 1..self.len())
     }
@@ -143,14 +146,14 @@ impl Table {
         }
     }
 
-    /// What is believed of a member, if one of its lives is known.
+    /// Returns a member's row as an update, if one of its generations is known.
     pub(super) fn claim(&self, seat: Seat) -> Option<Claim> {
         let Row { boot, renewal, incarnation, state, .. } = self.rows[seat];
         let life = Life { node: self.id(seat), boot, renewal };
         (boot != BOOT_UNMET).then_some(Claim { life, incarnation, state })
     }
 
-    /// Believes a claim from now on.
+    /// Stores an update in a member's row.
     pub(super) fn put(&mut self, seat: Seat, claim: Claim) {
         self.view = self.view.wrapping_sub(self.share_of_view(seat));
         let row = &mut self.rows[seat];
@@ -162,12 +165,12 @@ impl Table {
         self.view = self.view.wrapping_add(self.share_of_view(seat));
     }
 
-    /// Notes that a member came to stand as it does at this time.
+    /// Records when a member entered its current state.
     pub(super) fn date(&mut self, seat: Seat, now: Duration) {
         self.rows[seat].since_us = now.as_micros() as u64;
     }
 
-    /// Notes whether a row waits to be passed on. Answers whether it did before.
+    /// Sets whether a row is queued for gossip, and returns the previous value.
     pub(super) fn queue(&mut self, seat: Seat, is_queued: bool) -> bool {
         let flags = &mut self.rows[seat].flags;
         let before = *flags & QUEUED != 0;
@@ -175,8 +178,8 @@ impl Table {
         before
     }
 
-    /// A number that is the same on all nodes which take the same lives for alive or suspect, where
-    /// this node lives its life `own`.
+    /// Returns a hash that is equal on all nodes that consider the same generations alive or
+    /// suspect. `own` is this node's generation.
     pub(super) fn view(&self, own: &Life) -> u32 {
         self.view.wrapping_add(hash(own))
     }

@@ -1,55 +1,55 @@
-//! The core's own alarm clock: what is due when, and what a stall of this host does to it.
+//! The detector's timer queue, and its compensation for stalls of the local host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peerage_types::id::NodeId;
 
-/// How late an alarm may be served before this host counts as stalled.
+/// How late a timer may fire before the host counts as stalled.
 const STALL: Duration = Duration::from_millis(60);
 
-/// The worst local health, as the multiplier's excess over 1 (Lifeguard's saturation value).
+/// The worst local health score, which is the multiplier minus 1 (Lifeguard's saturation limit).
 const HEALTH_WORST: u32 = 8;
 
-/// The most that probes without an answer add to the multiplier of verdicts: a node that is cut off
-/// from all others still declares the last of them down 4.5 s after it asked.
+/// The most that unanswered probes add to the suspicion timeout multiplier. A fully isolated node
+/// still declares the last member down 4.5 s after probing it.
 const DEAFNESS_WORST: u32 = 4;
 
-/// What is to be done at a time. Each alarm is set once at most.
+/// A timer of the detector. Each value is scheduled at most once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Alarm {
-    /// Send a beat.
+    /// Send a heartbeat.
     Beat,
-    /// Ask the member whose beat has not come.
+    /// Probe the member whose heartbeat is overdue.
     Expect,
-    /// Spread the news, while there are any.
+    /// Send the queued updates.
     Gossip,
-    /// Ask members that are away.
+    /// Contact unseen and absent members.
     Seek,
-    /// Stop waiting for members that the roster named and nobody met.
+    /// Declare down the roster members that were never seen.
     GiveUp,
-    /// Ask the challenged members that have not answered.
+    /// Probe the challenged members that have not responded.
     Challenges,
-    /// Take the next step with a member that gives no sign of life.
+    /// Take the next step for an unresponsive member.
     About(NodeId, Step),
 }
 
-/// A step from a missed beat to a verdict.
+/// A step between a missed heartbeat and declaring a member down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Step {
-    /// Ask a watched member.
+    /// Probe a monitored member.
     AskWatched,
-    /// Ask a member against which there is evidence.
+    /// Probe a member that there is evidence against.
     AskDoubted,
     /// Suspect that member.
     Accuse,
-    /// Tell a suspect that it is suspected, and ask it to object.
+    /// Notify a suspect so that it can refute.
     Insist,
     /// Declare a suspect down.
     Verdict,
-    /// Ask a suspect that only one peer calls down.
+    /// Probe a suspect that only one peer has reported as down.
     CheckVerdict,
-    /// Ask a member that others suspect, since they did not come to a verdict.
+    /// Probe a member that others suspect, because no outcome has arrived.
     LookInto,
 }
 
@@ -65,21 +65,21 @@ impl Step {
     ];
 }
 
-/// Alarms in the order of their deadlines, and how well this host serves them.
+/// The timers ordered by deadline, and the local health derived from how promptly they fire.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     queue: BTreeSet<(Duration, Alarm)>,
     deadlines: BTreeMap<Alarm, Duration>,
-    /// How many alarms are of [`Step::Accuse`].
+    /// The number of pending [`Step::Accuse`] timers.
     accusations: usize,
     health: u32,
-    /// The members whose probes had no answer since a probe was answered last.
+    /// The members that failed to answer a probe since the last answered one.
     missed: BTreeSet<NodeId>,
     deafness: u32,
 }
 
 impl Timers {
-    /// Sets an alarm, in place of the time for which it was set before.
+    /// Schedules a timer, replacing its previous deadline.
     pub(super) fn set(&mut self, deadline: Duration, alarm: Alarm) {
         self.cancel(alarm);
         self.queue.insert((deadline, alarm));
@@ -87,7 +87,7 @@ impl Timers {
         self.accusations += usize::from(matches!(alarm, Alarm::About(_, Step::Accuse)));
     }
 
-    /// Sets an alarm, unless it is set for an earlier time.
+    /// Schedules a timer, unless it is already set for an earlier time.
     pub(super) fn set_by(&mut self, deadline: Duration, alarm: Alarm) {
         if self.deadlines.get(&alarm).is_none_or(|set| deadline < *set) {
             self.set(deadline, alarm);
@@ -109,7 +109,7 @@ impl Timers {
         self.deadlines.contains_key(&alarm)
     }
 
-    /// How many members are being checked in private.
+    /// Returns the number of members that are being probed but are not suspected yet.
     pub(super) fn accusations(&self) -> usize {
         self.accusations
     }
@@ -118,7 +118,7 @@ impl Timers {
         self.queue.first().map(|(deadline, _)| *deadline)
     }
 
-    /// Takes the next alarm that is due.
+    /// Removes and returns the next timer that is due.
     pub(super) fn due(&mut self, now: Duration) -> Option<Alarm> {
         let (_, alarm) = *self.queue.first().filter(|(deadline, _)| *deadline <= now)?;
         self.cancel(alarm);
@@ -128,17 +128,17 @@ impl Timers {
         Some(alarm)
     }
 
-    /// How many alarms are set.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.queue.len()
     }
 
-    /// Notices that this host stood still: an alarm waits since longer than [`STALL`]. During the
-    /// stall this host did not listen, so the silence counts against nobody: all alarms move by the
-    /// length of the stall. A host that stalls again and again judges slower, up to ninefold: the
-    /// Local Health Multiplier of Dadgar et al., "Lifeguard: Local Health Awareness for More
-    /// Accurate Failure Detection" (2018), section IV-A.
+    /// Detects a stall of this host: a timer is overdue by [`STALL`] or more.
+    ///
+    /// The host was not receiving during the stall, so the silence is not held against any member
+    /// and all timers are shifted by its length. Repeated stalls lengthen the timeouts up to
+    /// ninefold. This is the Local Health Multiplier of Dadgar et al., "Lifeguard: Local Health
+    /// Awareness for More Accurate Failure Detection" (2018), section IV-A.
     pub(super) fn notice_stall(&mut self, now: Duration) {
         let Some(late) = self.next_deadline().and_then(|due| now.checked_sub(due)) else {
             return;
@@ -146,25 +146,28 @@ impl Timers {
         if late < STALL {
             return;
         }
-        // One step more than the next beat will take off.
+        // One step more than the next heartbeat will subtract.
         self.health = (self.health + 2).min(HEALTH_WORST);
-        // A beat is not put off: the member that expects it has waited long enough.
+        // The heartbeat is not postponed, because its receiver has already waited long enough.
         let moved = self.deadlines.iter_mut().filter(|(alarm, _)| **alarm != Alarm::Beat);
         moved.for_each(|(_, deadline)| *deadline += late);
         self.deadlines.entry(Alarm::Beat).and_modify(|deadline| *deadline = now.max(*deadline));
         self.queue = self.deadlines.iter().map(|(alarm, deadline)| (*deadline, *alarm)).collect();
     }
 
-    /// Assumes that this host is late by so many steps, until it shows otherwise.
+    /// Raises the local health score to at least `health`. It recovers as heartbeats are sent on
+    /// time.
     pub(super) fn presume_late(&mut self, health: u32) {
         self.health = self.health.max(health.min(HEALTH_WORST));
     }
 
-    /// Takes note of what became of a probe. If one member does not answer, the fault may be its
-    /// own. If several members in a row do not answer, this host may be cut off or deaf, so each
-    /// further one makes its verdicts slower, and each answer makes them quicker: Lifeguard's
-    /// failed probes, counted only where they cannot be the fault of one member. Questions go on at
-    /// their pace, so that a host that is truly alone finds out in bounded time.
+    /// Records the outcome of a probe.
+    ///
+    /// One silent member may itself be at fault, but several in a row suggest that this host is
+    /// isolated or not receiving. So each further failure lengthens the suspicion timeout, and each
+    /// response shortens it. These are Lifeguard's failed probes, counted only if one member cannot
+    /// explain them. The probe rate is unaffected, so a truly isolated host finds out in bounded
+    /// time.
     pub(super) fn judge_probe(&mut self, node: NodeId, answered: bool) {
         if answered {
             self.missed.clear();
@@ -178,12 +181,12 @@ impl Timers {
         self.missed.remove(&node);
     }
 
-    /// How many times as long as usual this host waits before a verdict.
+    /// Returns the factor for the suspicion timeout.
     pub(super) fn verdict_multiplier(&self) -> u32 {
         1 + (self.health + self.deafness).min(HEALTH_WORST)
     }
 
-    /// How many times as long as usual this host waits for others.
+    /// Returns the local health multiplier for all other timeouts.
     pub(super) fn multiplier(&self) -> u32 {
         1 + self.health
     }

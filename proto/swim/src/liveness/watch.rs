@@ -1,18 +1,18 @@
-//! Watching: each member sends a beat to the member that comes next by id.
+//! Heartbeats: each member sends one to its successor on the ring of IDs.
 //!
-//! One beat serves both ends. The receiver misses it when the sender is dead, and the sender misses
-//! the transport's confirmation when the receiver is dead. So two members watch each member, for two
-//! packets in a period. Suresh et al., "Stable and Consistent Membership at Scale with Rapid" (2018),
-//! section 4.1, watch on rings, too.
+//! One heartbeat monitors both ends. If the sender is dead the receiver misses the heartbeat, and
+//! if the receiver is dead the sender misses the transport's acknowledgement. So each member has
+//! two monitors, at a cost of two packets per interval. Suresh et al., "Stable and Consistent
+//! Membership at Scale with Rapid" (2018), section 4.1, also monitor along rings.
 //!
-//! Neighbours keep their beats out of step, so that the two watchers of a member do not look at the
-//! same moment.
+//! Neighbours keep their heartbeats out of phase, so that a member's two monitors check it at
+//! different times.
 //!
-//! Where neighbours die together, each member that is accused makes its watcher ask the next two.
-//! So a gap of any length is found in a logarithmic number of steps.
+//! If adjacent members fail together, each suspicion makes the monitor probe the next two. A gap of
+//! any length is thus found in a logarithmic number of steps.
 //!
-//! A beat also carries two numbers: one for whom its sender takes for alive, and one for what its
-//! replica holds. While the numbers agree around the ring, nothing else has to be said.
+//! A heartbeat also carries two hashes: one of the members that its sender considers alive, and one
+//! of its replica. As long as these match around the ring, no other traffic is needed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,60 +27,60 @@ use super::timers::{Alarm, Step};
 use super::{Evidence, Liveness, Outputs, State, pace};
 use crate::overlay::Side;
 
-/// What a node keeps in mind about its watch.
+/// The state of heartbeat monitoring.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
-    /// The member whose beats are expected.
+    /// The member whose heartbeats are expected.
     expected: Option<NodeId>,
-    /// When a beat of that member came, if one came since the last beat of this node.
+    /// When that member's heartbeat arrived, if one has since this node sent its own.
     beat_heard: Option<Duration>,
-    /// What is left of [`pace::SHIFTS`].
+    /// The token bucket for [`pace::SHIFTS`].
     shifts: Option<Bucket>,
-    /// The members from which a sign of life is awaited: on which side each stands, and how often
-    /// it will still be asked.
+    /// The members from which a response is awaited, each with its side of the ring and its
+    /// remaining probes.
     awaited: BTreeMap<NodeId, (Side, u8)>,
-    /// When a kept member was visited last.
+    /// When this node last visited a member of the active view.
     visited: Duration,
-    /// The number for what this node's replica holds.
+    /// The hash of this node's replica.
     mark: u32,
-    /// This node's mark and that of the expected member, at its last beat.
+    /// This node's replica hash and the expected member's, at that member's last heartbeat.
     marks: (u32, u32),
-    /// In how many beats in a row the expected member had another view.
+    /// Number of consecutive heartbeats in which the expected member's view hash differed.
     other_views: u32,
-    /// The difference between this node's view and that member's, and in how many beats in a row it was so.
+    /// The difference between the two view hashes, and for how many consecutive heartbeats it has
+    /// been the same.
     difference: (u32, u32),
 }
 
 impl Watch {
-    /// Awaits nothing from this member any more. Returns its side if something was awaited.
+    /// Stops waiting for a member. Returns its side if it was being awaited.
     pub(super) fn forget(&mut self, node: NodeId) -> Option<Side> {
         self.awaited.remove(&node).map(|(side, _)| side)
     }
 
-    /// Takes note of this node's view and that of the expected member, at a beat. Answers whether this
-    /// node asks for that member's table.
+    /// Compares the view hashes at a heartbeat. Returns whether to request the sender's table.
     fn wants_table(&mut self, own: u32, theirs: u32) -> bool {
-        // A view is a sum, so news that both have heard leave the difference as it is.
+        // A view hash is a sum, so updates that both sides received leave the difference unchanged.
         let (difference, (before, beats)) = (own.wrapping_sub(theirs), self.difference);
         let beats = if difference == before { beats.wrapping_add(1) } else { 1 };
         self.difference = (difference, beats);
         self.other_views = if difference == 0 { 0 } else { self.other_views.wrapping_add(1) };
-        // While the difference changes, news are still on their way. A difference that a table does not
-        // end is looked at ever more rarely.
+        // A changing difference means that updates are still in transit. A persistent one is
+        // retried with exponential backoff.
         let lasts = beats > 1 && beats.is_power_of_two();
         difference != 0 && (lasts || self.other_views.is_multiple_of(pace::COMPARE_BEATS_MAX))
     }
 }
 
 impl Liveness {
-    /// The beats of this node carry this number from now on. It stands for what the replica holds;
-    /// [`Outputs::differs`] names a member whose beats carry another one.
+    /// Sets the replica hash that this node's heartbeats carry. [`Outputs::differs`] reports a
+    /// member whose heartbeats carry a different one.
     pub fn mark(&mut self, mark: u32) {
         self.watch.mark = mark;
     }
 
-    /// The transport has confirmed that [`Outputs::beat`] arrived at `node`, and measures this round
-    /// trip.
+    /// Reports that the transport acknowledged [`Outputs::beat`] from `node`, with this round-trip
+    /// time.
     pub fn confirmed(&mut self, now: Now, node: NodeId, rtt: Duration) -> Outputs {
         if self.wake(now) && self.is_active(&node) {
             self.overlay.measured(node, rtt);
@@ -91,19 +91,19 @@ impl Liveness {
         self.settle()
     }
 
-    /// The member that this node watches on one side: see [`pace::STARTING`].
+    /// Returns the member that this node monitors on one side; see [`pace::STARTING`].
     fn watched(&self, side: Side) -> Option<NodeId> {
         let is_starting =
             self.now < self.started + pace::STARTING && self.table.count(State::Unknown) > 0;
         self.overlay.watched(side).filter(|node| !is_starting || self.overlay.kept().has(node))
     }
 
-    /// Whether this node is one of the two that watch a member.
+    /// Returns whether this node is one of the two monitors of `node`.
     pub(super) fn watches(&self, node: NodeId) -> bool {
         [Side::After, Side::Before].into_iter().any(|side| self.watched(side) == Some(node))
     }
 
-    /// If this node watches a member: the member that watches it from the other side.
+    /// Returns the other monitor of a member that this node monitors.
     pub(super) fn other_watcher(&self, node: NodeId) -> Option<NodeId> {
         let side =
             [Side::After, Side::Before].into_iter().find(|it| self.watched(*it) == Some(node))?;
@@ -113,10 +113,10 @@ impl Liveness {
         (seat != self.table.me()).then(|| self.table.id(seat))
     }
 
-    /// Sets the alarms of the watch, where the neighbours have changed.
+    /// Schedules the heartbeat timers, and resets them if the neighbours have changed.
     pub(super) fn keep_watch(&mut self) {
         if self.table.len() > 1 && !self.timers.is_set(Alarm::Beat) {
-            // Nodes that start together do not beat together.
+            // Randomize the phase, so that nodes that start together do not send together.
             self.timers.set(self.now + pace::BEAT.mul_f64(self.rng.random()), Alarm::Beat);
         }
         let expected = self.watched(Side::Before);
@@ -135,7 +135,7 @@ impl Liveness {
         }
     }
 
-    /// Sends the beat, and now and then one more to another kept member.
+    /// Sends the heartbeat, and periodically an extra one to another member of the active view.
     pub(super) fn beat(&mut self) {
         if self.are_others_starting() {
             self.timers.presume_late(pace::health_at_start(self.table.len()));
@@ -156,8 +156,8 @@ impl Liveness {
         }
     }
 
-    /// When the next beat is due: after the usual time, or sooner if this node must get out of step with
-    /// the member before it. See [`pace::BEATS_APART`].
+    /// Returns when the next heartbeat is due: after the usual interval, or sooner to get out of
+    /// phase with the predecessor. See [`pace::BEATS_APART`].
     fn next_beat(&mut self) -> Duration {
         let in_step = |heard: &Duration| !pace::BEATS_APART.contains(&(self.now - *heard));
         let shifts = self.watch.shifts.get_or_insert(Bucket::full(pace::SHIFTS, self.now));
@@ -166,13 +166,14 @@ impl Liveness {
         else {
             return self.now + pace::BEAT;
         };
-        // The time is drawn, or the next member would have to move, too, and so on around the ring for ever.
+        // The offset is random. Otherwise the successor would have to shift too, and so on around
+        // the ring forever.
         let due = heard + self.rng.random_range(pace::BEATS_APART);
         if due > self.now { due } else { self.now.max(due + pace::BEAT) }
     }
 
-    /// Sends a beat to the kept member with which this node has not spoken for the longest time. The
-    /// transport then finds out whether the path to that member still works.
+    /// Sends a heartbeat to the member of the active view that has been idle longest, so that the
+    /// transport tests the path to it.
     fn visit(&mut self, beat: &Beat) {
         let watched = [Side::After, Side::Before].map(|side| self.overlay.watched(side));
         let others = self.overlay.kept().alive.iter().filter(|it| !watched.contains(&Some(**it)));
@@ -184,7 +185,7 @@ impl Liveness {
         self.watch.visited = self.now;
     }
 
-    /// The beat of the member before this node did not come.
+    /// Handles a missed heartbeat from the predecessor.
     pub(super) fn miss_beat(&mut self) {
         self.watch.expected = self.watched(Side::Before);
         self.expect_beat();
@@ -194,14 +195,15 @@ impl Liveness {
         }
     }
 
-    /// Begins to await a sign of life from a member. Answers `false` if one is awaited already.
+    /// Starts waiting for a response from a member. Returns `false` if it is already awaited.
     fn await_sign(&mut self, node: NodeId, side: Side) -> bool {
         let is_new = !self.watch.awaited.contains_key(&node);
         self.watch.awaited.entry(node).or_insert((side, pace::WATCH_ASKS));
         is_new
     }
 
-    /// Asks a member that gave no sign of life, or doubts it when it was asked often enough.
+    /// Probes a silent member directly, or starts indirect probing once the direct probes are used
+    /// up.
     pub(super) fn ask_watched(&mut self, node: NodeId) {
         match self.watch.awaited.get_mut(&node) {
             None => {}
@@ -215,12 +217,12 @@ impl Liveness {
     }
 
     fn wait_for_watched(&mut self, node: NodeId) {
-        // A member whose round trip was never measured may be far away, and needs a handshake first.
+        // A member with no measured round-trip time may be far away, and needs a handshake first.
         let wait = if self.rtt(&node).is_some() { pace::ASK_WATCHED } else { pace::PROBE_TIMEOUT };
         self.wait_for(node, Step::AskWatched, wait);
     }
 
-    /// A watched member on this side was accused: asks the next ones behind it.
+    /// Probes the next two members on `side`, after a monitored member there was suspected.
     pub(super) fn ask_further(&mut self, side: Side) {
         let room = pace::AWAITED_MAX.saturating_sub(self.watch.awaited.len());
         let seats = self.table.ring().around(self.table.me(), side);
@@ -233,7 +235,7 @@ impl Liveness {
         }
     }
 
-    /// A member gave a sign of life. Any datagram is one.
+    /// Records a sign of life from a member. Any datagram counts.
     pub(super) fn end_wait(&mut self, node: NodeId) {
         if self.watch.forget(node).is_some() {
             self.timers.cancel_all(node, &[Step::AskWatched]);
@@ -243,12 +245,12 @@ impl Liveness {
         }
     }
 
-    /// Expects the next beat, and compares the numbers of this one with those of this node. One
-    /// difference means nothing, since news may be on their way.
+    /// Resets the heartbeat deadline and compares the sender's hashes with ours. A single mismatch
+    /// is ignored, because updates may be in transit.
     pub(super) fn hear_beat(&mut self, beat: &Beat) {
         let (node, marks) = (beat.life.node, (self.watch.mark, beat.mark));
         let is_expected = self.watch.expected == Some(node);
-        // Only a beat tells when the next one is due. Other datagrams would put off the deadline.
+        // Only a heartbeat predicts the next one. Other datagrams must not postpone the deadline.
         if is_expected {
             self.watch.beat_heard = Some(self.now);
             self.expect_beat();
@@ -270,7 +272,7 @@ impl Liveness {
 mod tests {
     use super::*;
 
-    /// At which of 70 beats a node asks for a table, where the two views are so at each beat.
+    /// Returns at which of 70 heartbeats a table is requested, given the two view hashes at each.
     fn asked_at(views: impl Fn(u32) -> (u32, u32)) -> Vec<u32> {
         let mut watch = Watch::default();
         (1..=70).filter(|beat| watch.wants_table(views(*beat).0, views(*beat).1)).collect()

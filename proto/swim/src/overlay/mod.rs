@@ -1,21 +1,21 @@
-//! With which members a node keeps a connection.
+//! The overlay network: chooses the *active view*, the members that a node stays connected to.
 //!
-//! Up to [`KEPT_MAX`] other members, each node keeps a connection with each. Among more members it
-//! keeps about sixteen, and opens others when it needs them:
+//! With up to [`KEPT_MAX`] other members, the nodes form a full mesh. In a larger cluster each node
+//! keeps about sixteen connections, and opens others on demand:
 //!
-//! - **Watched ones.** On the ring of ids, the member before it and the member after it. The
-//!   failure detector watches these two, and they watch this node.
-//! - **Random ones.** The members stand on seven further rings, each in an order that is a hash of
-//!   their ids. The node keeps its two neighbours on each ring (Law, Siu: "Distributed Construction
-//!   of Random Expander Networks", 2003).
-//! - **Near ones.** Up to four members whose round trip is much shorter than that of the others.
+//! - **Ring neighbours.** Its predecessor and successor on the ring of IDs. These and the node
+//!   monitor each other.
+//! - **Random neighbours.** Its two neighbours on each of seven more rings, which are ordered by
+//!   hashes of the IDs (Law, Siu: "Distributed Construction of Random Expander Networks", 2003).
+//! - **Nearby members.** Up to four members with a much shorter round-trip time than the others.
 //!
-//! What this module promises:
-//! - Both ends find each other from the roster alone, so no message negotiates a connection, and a
-//!   new member moves only the connections of its own neighbours.
-//! - Members that are away are skipped on every ring. So the members that know each other to be
-//!   alive are always connected, however many others die.
-//! - An input takes constant time, except when a kept member goes away or the roster changes.
+//! Guarantees:
+//! - Both ends derive a connection from the roster alone, without negotiation, and a new member
+//!   changes only its own neighbours' connections.
+//! - Absent members are skipped on every ring, so members that see each other as alive stay
+//!   connected, however many others fail.
+//! - An input takes constant time, unless a member of the active view goes away or the roster
+//!   changes.
 
 mod ring;
 #[cfg(test)]
@@ -33,63 +33,64 @@ pub use ring::{Ring, Seat, Side};
 pub(crate) use ring::{leading_bits, mixed};
 pub use upkeep::{DIALLED_WITHIN, Held, IDLE, Upkeep, dials_first};
 
-/// With how many members a node keeps connections at most, unless its configuration says otherwise.
+/// Default maximum size of the active view.
 pub const KEPT_MAX: usize = 48;
 
-/// The least that a configuration may say: the ring of ids and one random ring.
+/// The smallest configurable active view: the ring of IDs and one random ring.
 pub const KEPT_MIN: usize = 4;
 
-/// How many members exchange vitals with each other at most. Beyond, the members form circles of ids
-/// that begin with the same bits.
+/// Maximum number of members that exchange node metadata with each other. Larger clusters are split
+/// into *circles* of IDs that share their leading bits.
 pub const CIRCLE_MAX: usize = 384;
 
-/// On how many rings the members stand, the ring of ids included.
+/// Maximum number of rings, including the ring of IDs.
 const RINGS_MAX: usize = 8;
 
-/// On every third ring the members of one circle stand together, so that vitals find their way over
-/// kept connections.
+/// Every third ring places the members of a circle next to each other, so that node metadata can
+/// travel over active-view connections.
 const CIRCLE_RING_EVERY: usize = 3;
 
-/// How many members are kept because they are near.
+/// Maximum number of nearby members added to the active view.
 const NEAR_MAX: usize = 4;
 
-/// A member is near if the usual round trip to the kept members is so many times as long, and at
-/// least so much longer. Within one site, no member is nearer than another.
+/// A member counts as nearby if the median round-trip time of the active view is at least this
+/// factor and (below) this margin longer than its own. The margin keeps all members of one site
+/// equal.
 const NEAR_FACTOR: u32 = 3;
 const NEAR_BY: Duration = Duration::from_millis(5);
 
-/// What the failure detector says of a member.
+/// A member's state according to the failure detector, reduced to what the overlay needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
-    /// It answers.
+    /// It responds.
     Alive,
-    /// It was not met yet, or it is suspected. It stays kept until that is settled.
+    /// It is unseen or suspect, and stays in the active view until that is resolved.
     Uncertain,
-    /// It is down, or has stopped.
+    /// It is down or has left.
     Away,
 }
 
-/// The members with which a node keeps a connection.
+/// The active view: the members that a node stays connected to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Kept {
-    /// Whether there are more members than this node keeps.
+    /// Whether the cluster is too large for a full mesh.
     pub is_partial: bool,
-    /// The kept members, sorted. None of them is known to be away.
+    /// The members of the view, sorted. None is known to be away.
     pub members: Vec<NodeId>,
-    /// The kept members that are alive, sorted.
+    /// The subset of `members` that is alive, sorted.
     pub alive: Vec<NodeId>,
-    /// The member that is alive and comes next by id.
+    /// The next live member on the ring of IDs.
     pub next: Option<NodeId>,
 }
 
 impl Kept {
-    /// Whether a member is kept.
+    /// Returns whether `node` is in the active view.
     pub fn has(&self, node: &NodeId) -> bool {
         self.members.binary_search(node).is_ok()
     }
 
-    /// The members to which news are passed on: the next one, and others at random, `count` in all.
-    /// The ring brings the news to every member, and the random ones bring them in log N steps.
+    /// Returns up to `count` members to gossip to: the ring successor and random others. The ring
+    /// ensures that an update reaches every member, and the random ones that it takes log N steps.
     pub fn relays(&self, count: usize, rng: &mut impl Rng) -> Vec<NodeId> {
         let next = self.next.filter(|next| self.has(next) || self.alive.is_empty());
         let random = self.alive.sample(rng, count).copied().filter(|node| Some(*node) != next);
@@ -97,43 +98,43 @@ impl Kept {
     }
 }
 
-/// Decides whom one node keeps.
+/// Computes the active view of one node.
 #[derive(Debug)]
 pub struct Overlay {
     ring: Ring,
     me: Seat,
     kept_max: usize,
-    /// By seat.
+    /// The presence of each member, by ring index.
     presences: Vec<Presence>,
-    /// The neighbours on each ring, after and before this node; none while all members are kept.
+    /// The successor and predecessor on each ring; empty in a full mesh.
     neighbours: Vec<[Option<Seat>; 2]>,
-    /// The nearest members by id that are alive, after and before this node.
+    /// The nearest live successor and predecessor on the ring of IDs.
     watched: [Option<Seat>; 2],
-    /// The members that were dialled in vain. The next ones on their rings are kept in their place.
+    /// Members that could not be dialed. The next members on their rings replace them.
     unreached: BTreeSet<NodeId>,
-    /// Bounded by the roster.
+    /// Measured round-trip times. Bounded by the roster.
     rtts: BTreeMap<NodeId, Duration>,
     kept: Kept,
-    /// The seats of the kept members, sorted.
+    /// The ring indexes of the active view, sorted.
     seats: Vec<Seat>,
-    /// What has to be done before `kept` is true again.
+    /// The work needed to bring the active view up to date.
     due: Due,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
     Nothing,
-    /// The list has to be made from the neighbours.
+    /// Rebuild the view from the known neighbours.
     List,
-    /// The neighbours have to be looked for among all members.
+    /// Search all members for the neighbours first.
     Search,
 }
 
 const SIDES: [Side; 2] = [Side::After, Side::Before];
 
 impl Overlay {
-    /// The overlay of a node that is alone. It will keep at most `kept_max` members, and at least
-    /// [`KEPT_MIN`].
+    /// Creates the overlay of a lone node. `kept_max` limits the active view, and is raised to at
+    /// least [`KEPT_MIN`].
     pub fn new(me: NodeId, kept_max: usize) -> Self {
         Self {
             ring: Ring::from_iter([me]),
@@ -150,7 +151,7 @@ impl Overlay {
         }
     }
 
-    /// The roster names these members, each of which stands as `presence` says of its seat.
+    /// Replaces the member set. `presence` gives the state for each ring index.
     pub fn members(&mut self, ring: Ring, presence: impl Fn(Seat) -> Presence) {
         (self.ring, self.me) = ring.with(self.ring.ids()[self.me]);
         let of = |seat| if seat == self.me { Presence::Away } else { presence(seat) };
@@ -162,7 +163,7 @@ impl Overlay {
         self.settle();
     }
 
-    /// The member at this seat, which is not this node's, stands differently now.
+    /// Updates the presence of the member at `seat`, which must not be this node.
     pub fn stands(&mut self, seat: Seat, presence: Presence) {
         let before = std::mem::replace(&mut self.presences[seat], presence);
         for (index, side) in SIDES.into_iter().enumerate() {
@@ -180,7 +181,8 @@ impl Overlay {
         } else if before == Presence::Away {
             self.offer(seat);
         }
-        // A member that has come since the list was made is a neighbour, and not on the list yet.
+        // A member that appeared since the last rebuild may be a neighbour without being in the
+        // view yet.
         let is_neighbour = self.neighbours.iter().any(|pair| pair.contains(&Some(seat)));
         if is_neighbour || self.seats.binary_search(&seat).is_ok() {
             let due = if presence == Presence::Away { Due::Search } else { Due::List };
@@ -188,7 +190,7 @@ impl Overlay {
         }
     }
 
-    /// A connection with a member stands, with this round trip.
+    /// Records an established connection to a member and its round-trip time.
     pub fn measured(&mut self, node: NodeId, rtt: Duration) {
         let Some(seat) = self.ring.seat(&node).filter(|seat| *seat != self.me) else { return };
         if self.unreached.remove(&node) && self.presences[seat] != Presence::Away {
@@ -199,29 +201,29 @@ impl Overlay {
         }
     }
 
-    /// A dial of a member failed.
+    /// Records that dialing a member failed.
     pub fn unreached(&mut self, node: NodeId) {
         if self.kept.is_partial && self.kept.has(&node) && self.unreached.insert(node) {
             self.due = Due::Search;
         }
     }
 
-    /// The round trip to a member, if it was ever measured.
+    /// Returns the round-trip time to a member, if it was ever measured.
     pub fn rtt(&self, node: &NodeId) -> Option<Duration> {
         self.rtts.get(node).copied()
     }
 
-    /// The nearest member by id that is alive, on one side.
+    /// Returns the nearest live member on one side of the ring of IDs.
     pub fn watched(&self, side: Side) -> Option<NodeId> {
         self.watched[usize::from(side == Side::Before)].map(|seat| self.ring.ids()[seat])
     }
 
-    /// Whom this node keeps, as of the last [`Overlay::settle`].
+    /// Returns the active view as of the last [`Overlay::settle`].
     pub fn kept(&self) -> &Kept {
         &self.kept
     }
 
-    /// Draws the conclusions from the inputs so far. It is called once after many inputs.
+    /// Brings the active view up to date. Call it once after a batch of inputs.
     pub fn settle(&mut self) {
         let is_partial = self.ring.ids().len() - 1 > self.kept_max;
         match std::mem::replace(&mut self.due, Due::Nothing) {
@@ -259,10 +261,10 @@ impl Overlay {
         self.ring.around(self.me, side).find(|seat| self.presences[*seat] == Presence::Alive)
     }
 
-    /// Makes a member the neighbour on each ring on which it stands nearer than the present one.
+    /// Makes a member the neighbour on each ring on which it is closer than the current one.
     fn offer(&mut self, seat: Seat) {
         self.due = self.due.max(Due::List);
-        // The watched ones stay, also where they are reached through others only.
+        // Neighbours on the ring of IDs stay, even if they can only be reached through others.
         let is_unreached = self.unreached.contains(&self.ring.ids()[seat]);
         let rings = if is_unreached { self.neighbours.len().min(1) } else { self.neighbours.len() };
         for ring in 0..rings {
@@ -275,7 +277,7 @@ impl Overlay {
         }
     }
 
-    /// Where a member stands on one of the rings. All nodes compute the same.
+    /// Returns a member's position on one ring. All nodes compute the same value.
     fn position(&self, ring: usize, seat: Seat) -> u64 {
         if ring == 0 {
             return seat as u64;
@@ -288,7 +290,7 @@ impl Overlay {
         (id & of_circle) | (hash & !of_circle)
     }
 
-    /// The members that are kept because they are near, besides these.
+    /// Returns the nearby members to add to the view, in addition to `kept`.
     fn near(&self, kept: &BTreeSet<Seat>) -> Vec<Seat> {
         let rtt = |seat: &Seat| self.rtt(&self.ring.ids()[*seat]);
         let mut usual: Vec<Duration> = kept.iter().filter_map(rtt).collect();
@@ -307,7 +309,7 @@ impl Overlay {
     }
 }
 
-/// How many leading bits the ids of one circle share, among so many members.
+/// Returns how many leading ID bits the members of one circle share, in a cluster of this size.
 pub fn circle_bits(members: usize) -> u32 {
     members.div_ceil(CIRCLE_MAX).next_power_of_two().ilog2()
 }

@@ -1,11 +1,11 @@
-//! The members in the order of their ids. After the last member comes the first.
+//! The ring of members, ordered by node ID and wrapping around at the end.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use peerage_types::id::NodeId;
 
-/// The place of a member on a [`Ring`], from 0. It changes when the roster changes.
+/// A member's zero-based position on a [`Ring`]. It changes when the roster changes.
 pub type Seat = usize;
 
 /// A direction on a ring.
@@ -17,12 +17,12 @@ pub enum Side {
     Before,
 }
 
-/// The ids of the members, sorted. Clones share them.
+/// The sorted IDs of all members. Clones share the data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ring {
     ids: Arc<[NodeId]>,
-    /// The range of all ids is cut into as many equal parts as there are members. This is the first
-    /// seat of each part, and the end of the last part.
+    /// A lookup index. The ID space is divided into as many equal buckets as there are members;
+    /// this holds the first ring index of each bucket, and the end of the last.
     parts: Arc<[u32]>,
 }
 
@@ -35,19 +35,20 @@ impl FromIterator<NodeId> for Ring {
 }
 
 impl Ring {
-    /// The ids, by seat.
+    /// Returns the IDs in ring order.
     pub fn ids(&self) -> &[NodeId] {
         &self.ids
     }
 
-    /// The seat of a member. Ids are keys and spread evenly, so this takes constant time.
+    /// Returns a member's ring index. IDs are public keys and thus evenly distributed, so this
+    /// takes constant time.
     pub fn seat(&self, node: &NodeId) -> Option<Seat> {
         let part = part_of(node, self.ids.len());
         let (first, end) = (self.parts[part] as usize, self.parts[part + 1] as usize);
         self.ids[first..end].binary_search(node).ok().map(|offset| first + offset)
     }
 
-    /// This ring with `node` on it, and the seat of that node.
+    /// Returns the ring with `node` added if necessary, and that node's index.
     pub fn with(self, node: NodeId) -> (Self, Seat) {
         match self.seat(&node) {
             Some(seat) => (self, seat),
@@ -55,7 +56,7 @@ impl Ring {
         }
     }
 
-    /// All seats except `from`, on one side of it, the nearest first.
+    /// Iterates over all indexes except `from` in one direction, nearest first.
     pub fn around(&self, from: Seat, side: Side) -> impl Iterator<Item = Seat> + use<> {
         let len = self.ids.len();
         (1..len).map(move |steps| match side {
@@ -64,21 +65,21 @@ impl Ring {
         })
     }
 
-    /// How many steps lead from one seat to another on this side.
+    /// Returns the number of steps from one index to another in the given direction.
     pub fn steps(&self, from: Seat, to: Seat, side: Side) -> usize {
         let (from, to) = if side == Side::After { (from, to) } else { (to, from) };
         if to >= from { to - from } else { to + self.ids.len() - from }
     }
 }
 
-/// The first 64 bits of an id.
+/// Returns the first 64 bits of an ID.
 pub(crate) fn leading_bits(node: &NodeId) -> u64 {
     let (start, _) = node.as_bytes().split_first_chunk().expect("an id has 32 bytes");
     u64::from_be_bytes(*start)
 }
 
-/// Mixes the bits of a number, so that similar numbers give unrelated ones (Steele, Lea, Flood:
-/// "Fast Splittable Pseudorandom Number Generators", 2014). It is no cryptographic hash.
+/// The SplitMix64 finalizer, which maps similar numbers to unrelated ones (Steele, Lea, Flood:
+/// "Fast Splittable Pseudorandom Number Generators", 2014). It is not a cryptographic hash.
 pub(crate) fn mixed(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

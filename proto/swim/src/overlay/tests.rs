@@ -17,7 +17,7 @@ fn overlay(ring: &Ring, me: Seat, kept_max: usize) -> Overlay {
     overlay
 }
 
-/// Whom each member keeps, by seat.
+/// Returns each member's active view, by ring index.
 fn graph(ring: &Ring, presence: impl Fn(Seat, Seat) -> Presence) -> Vec<Vec<Seat>> {
     let kept = |me: Seat| {
         let mut overlay = Overlay::new(ring.ids()[me], KEPT_MAX);
@@ -27,7 +27,8 @@ fn graph(ring: &Ring, presence: impl Fn(Seat, Seat) -> Presence) -> Vec<Vec<Seat
     (0..ring.ids().len()).map(kept).collect()
 }
 
-/// How many members are reached from one, over those that `passes` accepts, and in how many steps.
+/// Runs a breadth-first search from `from` over the members that `passes` accepts. Returns the
+/// number reached and the depth.
 fn reach(graph: &[Vec<Seat>], from: Seat, passes: impl Fn(Seat) -> bool) -> (usize, usize) {
     let (mut reached, mut front, mut steps) = (BTreeSet::from([from]), vec![from], 0);
     loop {

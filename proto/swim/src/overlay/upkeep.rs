@@ -1,4 +1,5 @@
-//! Which connections a node opens and closes, so that it holds the ones that it keeps.
+//! Connection upkeep: decides which connections to open and close so that they match the active
+//! view.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,48 +8,48 @@ use peerage_types::id::NodeId;
 
 use super::Kept;
 
-/// A connection that is not kept is closed when it carried nothing for so long. That is longer
-/// than any caller waits on a stream without a word.
+/// Idle time after which a connection outside the active view is closed. It is longer than any
+/// caller waits on a silent stream.
 pub const IDLE: Duration = Duration::from_secs(120);
 
-/// How long a node waits for a member that is to dial first, before it dials itself. A host that is
-/// late waits longer by its multiplier.
+/// How long a node waits for the other side to dial before dialing itself. It is scaled by the
+/// local health multiplier.
 pub const DIALLED_WITHIN: Duration = Duration::from_millis(250);
 
-/// Whether node `me` dials a member that it keeps at once. Of two dials at the same time one would be
-/// wasted, so the node with the higher id waits: see [`DIALLED_WITHIN`].
+/// Returns whether `me` dials `other` immediately. To avoid duplicate dials, the node with the
+/// higher ID waits; see [`DIALLED_WITHIN`].
 pub fn dials_first(me: NodeId, other: NodeId) -> bool {
     me < other
 }
 
-/// A connection that a node holds.
+/// An open connection to a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Held {
     /// The member at the other end.
     pub node: NodeId,
-    /// Whether this node dialled.
+    /// Whether this node opened the connection.
     pub dialled: bool,
-    /// For how long it has carried nothing.
+    /// How long the connection has been idle.
     pub idle: Duration,
 }
 
-/// What is to be done about the connections.
+/// The connections to open and close.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Upkeep {
-    /// The members that this node dials at once.
+    /// The members to dial now.
     pub dial: Vec<NodeId>,
     /// The members that are expected to dial. This node dials them if they have not done so after
     /// [`DIALLED_WITHIN`].
     pub expect: Vec<NodeId>,
-    /// The members whose connections are closed.
+    /// The members to disconnect from.
     pub close: Vec<NodeId>,
 }
 
 impl Kept {
-    /// What node `me` has to do where it holds these connections.
+    /// Returns what node `me` must do, given its open connections.
     ///
-    /// Only the node that dialled closes a connection. If the other end keeps it, that end dials
-    /// anew, and from then on the connection stays.
+    /// Only the node that dialed closes a connection. If the other end has it in its own active
+    /// view, that end dials again and the connection then stays open.
     pub fn upkeep(&self, me: NodeId, held: &[Held]) -> Upkeep {
         let connected: BTreeSet<NodeId> = held.iter().map(|held| held.node).collect();
         let missing = self.members.iter().filter(|node| !connected.contains(node));

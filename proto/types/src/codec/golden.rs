@@ -1,21 +1,21 @@
-//! Golden files: samples of what nodes say to each other, as the first version encoded them.
+//! Golden files: samples of the wire format as the first version encoded it.
 //!
-//! A sample stays as it is for as long as a node of that version may be a member. A field that a
-//! later version adds is left out where it has its default, so the samples before it do not change;
-//! it gets a sample of its own.
+//! A sample must not change while a node of that version may still be a member. A field added later
+//! is omitted when it has its default value, so that existing samples stay the same, and gets a
+//! sample of its own.
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};
 
 use data_encoding::HEXLOWER;
 
-/// How many bytes one line of a file shows.
+/// Number of bytes per line in a golden file.
 const LINE_BYTES: usize = 48;
 
-/// Checks that bytes read as a value.
+/// Asserts that bytes decode to the expected value.
 type Reads = dyn Fn(&[u8]);
 
-/// A value under a name, with its binary form.
+/// A named value with its encoding.
 pub struct Sample {
     name: &'static str,
     bytes: Vec<u8>,
@@ -36,8 +36,8 @@ impl Sample {
     }
 }
 
-/// Checks that a file holds these samples, that each reads as its value, and that the value is still
-/// encoded so. A failure shows the file as it would be now.
+/// Asserts that a golden file contains exactly these samples, that each decodes to its value, and
+/// that each value still encodes to the same bytes. On failure, prints the file as it would be now.
 #[track_caller]
 pub fn holds(file: &str, samples: &[Sample]) {
     let mut golden: BTreeMap<&str, String> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! The board: which states stand, and when a state is told in the log or as an event.
+//! The set of active notices, and the rules for when to log them or emit an event.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use super::{NoticeKind, Told};
 use crate::repeats::Again;
 use crate::time::Now;
 
-/// A state in words.
+/// The description of a condition: a message, a hint and a grade.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct State {
     message: String,
@@ -16,72 +16,72 @@ pub struct State {
 }
 
 impl State {
-    /// A state with its message and with what to do about it. Figures in the message may change
-    /// while the state stands: they are shown, but the state is not told again.
+    /// Creates a description from a message and a hint on what to do. If the message changes while
+    /// the notice is active, the new text is shown but not reported again.
     pub fn new(message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self { message: message.into(), hint: hint.into(), grade: 0 }
     }
 
-    /// The same state with another grade. A state whose grade changes is told again.
+    /// Sets the grade. A notice is reported again when its grade changes.
     #[must_use]
     pub fn grade(self, grade: u8) -> Self {
         Self { grade, ..self }
     }
 }
 
-/// A state that stands.
+/// An active notice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
-    /// What there is.
+    /// The description of the problem.
     pub message: String,
     /// What to do about it.
     pub hint: String,
-    /// When it began, in milliseconds since 1970.
+    /// When it began, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// How often it has happened since then.
+    /// How many times it has occurred since then.
     pub times: u64,
-    /// The message as it was told last.
+    /// The message as last reported.
     told: String,
     grade: u8,
     begun: Duration,
     say: Again,
 }
 
-/// What is to be told of a state.
+/// A change of a notice that should be reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Said {
-    /// The state began, or has another grade. It is told in the log and as an event.
+    /// The notice became active or changed its grade. Log it and emit an event.
     Begins {
-        /// What there is.
+        /// The description of the problem.
         message: String,
         /// What to do about it.
         hint: String,
     },
-    /// It goes on failing. This is told in the log alone.
+    /// The problem keeps recurring. Only log it.
     Again {
-        /// What there is.
+        /// The description of the problem.
         message: String,
-        /// How often it has happened.
+        /// How many times it has occurred.
         times: u64,
-        /// For how long the state has stood.
+        /// How long the notice has been active.
         lasted: Duration,
     },
-    /// The state is over. This is told in the log and as an event.
+    /// The notice has ended. Log it and emit an event.
     Ends {
-        /// How often it happened.
+        /// How many times it occurred.
         times: u64,
-        /// For how long it stood.
+        /// How long the notice was active.
         lasted: Duration,
     },
 }
 
-/// The states that stand. Of each kind there is one at most.
+/// The active notices, at most one of each kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Board(BTreeMap<NoticeKind, Notice>);
 
 impl Board {
-    /// Records how a kind of state stands now; `None` where it does not stand. Answers what is to
-    /// be told.
+    /// Sets the current condition for `kind`, or clears it with `None`. Returns what to report, if
+    /// anything.
     pub fn set(&mut self, kind: NoticeKind, state: Option<State>, now: Now) -> Option<Said> {
         let Some(state) = state else {
             let ended = self.0.remove(&kind)?;
@@ -117,8 +117,8 @@ impl Board {
         }
     }
 
-    /// Records that something happened again that makes this state stand. Each time is counted, but
-    /// only a few are told.
+    /// Records another occurrence of a condition. Every occurrence is counted, but only a few are
+    /// reported.
     pub fn again(&mut self, kind: NoticeKind, state: State, now: Now) -> Option<Said> {
         let stood = self.0.contains_key(&kind);
         let said = self.set(kind, Some(state), now);
@@ -132,18 +132,18 @@ impl Board {
         Some(Said::Again { message, times, lasted: now.mono.saturating_sub(notice.begun) })
     }
 
-    /// Takes away states whose subject is gone. Answers which of them stood.
+    /// Silently removes notices whose subject no longer exists. Returns the kinds that were active.
     pub fn forget(&mut self, kinds: &[NoticeKind]) -> Vec<NoticeKind> {
         kinds.iter().filter(|kind| self.0.remove(kind).is_some()).copied().collect()
     }
 
-    /// The states that stand, the gravest first.
+    /// Iterates over the active notices, most severe first.
     pub fn standing(&self) -> impl Iterator<Item = (NoticeKind, &Notice)> {
         self.0.iter().map(|(kind, notice)| (*kind, notice))
     }
 
-    /// What the other nodes are told of these states. Each message stays as it was when the state
-    /// began, so that a figure that changes is not sent again.
+    /// Returns the notices to share with other nodes. Each has its last reported message, so that a
+    /// changing number does not cause new traffic.
     pub fn told(&self) -> Vec<Told> {
         self.standing().map(|(kind, notice)| Told::new(kind, &notice.told)).collect()
     }
@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(board.told(), [Told::new(DISK, "full")]);
     }
 
-    /// A full disk wrote two lines a second into the journal, for as long as it was full.
+    /// A full disk must not cause two log lines per second for as long as it is full.
     #[test]
     fn what_fails_twice_a_second_for_a_day_is_said_a_few_times_and_counted() {
         let mut board = Board::default();

@@ -1,4 +1,4 @@
-//! A text that is sealed for some nodes alone, under a key that seals nothing else.
+//! Envelope encryption of a string for specific nodes, with a single-use key.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use super::keys::{SealingId, SealingKey};
 use super::sealed::{EpochKey, Place, epoch_of};
 use crate::id::NodeId;
 
-/// A sealed text, and its key wrapped for each node that may read it.
+/// An encrypted string, with its key wrapped for each node that may read it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
     sealed: Value,
@@ -18,7 +18,7 @@ pub struct Envelope {
 }
 
 impl Envelope {
-    /// Seals a text for its place and for these nodes.
+    /// Encrypts `text` for `nodes`, bound to the location `place`.
     pub fn seal(
         place: Place,
         text: &str,
@@ -31,7 +31,7 @@ impl Envelope {
         Self { sealed, wraps: nodes.into_iter().filter_map(wrap).collect() }
     }
 
-    /// The text; `None` where it was sealed for other nodes or for another place.
+    /// Decrypts the string. Returns `None` if it was sealed for other nodes or another location.
     pub fn open(&self, place: Place, me: &NodeId, own: &SealingKey) -> Option<String> {
         let key =
             own.unwrap(place.datacenter, me, &epoch_of(&self.sealed)?, self.wraps.get(me)?)?;

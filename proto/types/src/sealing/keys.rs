@@ -1,4 +1,4 @@
-//! The keys of nodes for which epoch keys are wrapped: HPKE in base mode (RFC 9180) with X25519,
+//! The per-node keys that epoch keys are wrapped with: HPKE in base mode (RFC 9180) with X25519,
 //! HKDF-SHA256 and ChaCha20-Poly1305.
 
 use std::collections::BTreeMap;
@@ -42,15 +42,15 @@ impl FromStr for SealingId {
     }
 }
 
-/// The key with which a node opens what was wrapped for it. It is derived from the seed of the node's own
-/// key, one way, and is none that signs.
+/// A node's private key for unwrapping epoch keys. It is derived one-way from the seed of the
+/// node's identity key, and is never used for signing.
 pub struct SealingKey {
     private: <X25519HkdfSha256 as Kem>::PrivateKey,
     public: SealingId,
 }
 
 impl SealingKey {
-    /// The sealing key of the node with this key.
+    /// Derives the sealing key from a node's identity key.
     pub fn of(key: &Keypair) -> Self {
         let seed = Zeroizing::new(key.seed());
         let hash = Sha256::new().chain_update(b"peerage sealing 1").chain_update(*seed).finalize();
@@ -58,13 +58,13 @@ impl SealingKey {
         Self { private, public: SealingId(public.to_bytes().into()) }
     }
 
-    /// Its public half.
+    /// Returns the public key.
     pub fn public(&self) -> SealingId {
         self.public
     }
 
-    /// Opens the key of an epoch that was wrapped for this node; none where it is of another epoch, or was
-    /// wrapped for another node.
+    /// Unwraps an epoch key. Returns `None` if it belongs to another epoch or was wrapped for
+    /// another node.
     #[doc(hidden)]
     pub fn unwrap(
         &self,
@@ -97,7 +97,7 @@ impl fmt::Debug for SealingKey {
 }
 
 impl EpochKey {
-    /// Wraps the key for a node; none where what the node published is no key.
+    /// Wraps this key for a node. Returns `None` if the node's published key is invalid.
     #[doc(hidden)]
     pub fn wrap(
         &self,
@@ -120,32 +120,33 @@ impl EpochKey {
     }
 }
 
-/// What a wrapped key is bound to.
+/// Returns the HPKE `info` string, which binds a wrapped key to its cluster, node and epoch.
 fn info(datacenter: DataCenterId, node: &NodeId, epoch: &EpochId) -> Vec<u8> {
     [b"peerage wrap 1", &datacenter.0[..], &node.0, epoch.to_string().as_bytes()].concat()
 }
 
-/// A node's sealing key, and the epoch keys that it has opened.
+/// A node's sealing key, with a cache of the epoch keys that it has unwrapped.
 #[derive(Debug)]
 pub struct Keyring {
     own: SealingKey,
     opened: Mutex<BTreeMap<EpochId, EpochKey>>,
-    /// The wrapped keys that are known to open.
+    /// The wrapped keys that are known to unwrap successfully.
     sound: Mutex<BTreeMap<EpochId, String>>,
 }
 
 impl Keyring {
-    /// The keyring of the node with this key.
+    /// Creates the keyring for a node's identity key.
     pub fn of(key: &Keypair) -> Self {
         Self { own: SealingKey::of(key), opened: Mutex::default(), sound: Mutex::default() }
     }
 
-    /// The node's own sealing key.
+    /// Returns the node's sealing key.
     pub fn own(&self) -> &SealingKey {
         &self.own
     }
 
-    /// Whether a wrapped key opens, as far as `opens` tells. That is asked once for each.
+    /// Returns whether a wrapped key can be unwrapped, according to `opens`. A positive result is
+    /// cached.
     #[doc(hidden)]
     pub fn is_sound(&self, epoch: &EpochId, wrap: &str, opens: impl FnOnce() -> bool) -> bool {
         let sound = || self.sound.lock().unwrap_or_else(PoisonError::into_inner);
@@ -157,7 +158,7 @@ impl Keyring {
         is_known
     }
 
-    /// The key of an epoch: the one that was opened before, or the one that `open` finds.
+    /// Returns the cached key of an epoch, or obtains it from `open` and caches it.
     #[doc(hidden)]
     pub fn key(
         &self,

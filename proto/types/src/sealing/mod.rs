@@ -1,7 +1,8 @@
-//! Sealing: how a value is encrypted for its place, and how the key for that is wrapped for a node.
+//! Sealing: encrypts a value bound to its location, and wraps the encryption key for individual
+//! nodes.
 //!
-//! Which keys there are, and who gets them, is decided in `peerage_cluster::secrets`. The hidden
-//! methods that wrap and unwrap keys are public only for that module and for the replica.
+//! `peerage_cluster::secrets` decides which keys exist and which nodes get them. The hidden methods
+//! that wrap and unwrap keys are public only for that module and for the replica.
 
 mod envelope;
 mod keys;

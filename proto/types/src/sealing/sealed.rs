@@ -1,5 +1,5 @@
-//! A sealed value: XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha-03) under the key of an epoch. Its nonces
-//! are long enough to be drawn at random for any number of values.
+//! Sealed (encrypted) values: XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha-03) under an epoch key.
+//! The nonces are long enough to be chosen at random for any number of values.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,16 +14,17 @@ use zeroize::Zeroizing;
 
 use crate::id::DataCenterId;
 
-/// The name in the object that stands for a sealed value.
+/// The key of the JSON object that wraps a sealed value.
 pub const MARK: &str = "$sealed";
 
 /// The length of a nonce, in bytes.
 const NONCE_LEN: usize = 24;
 
-/// Values are made longer up to the next multiple of this many bytes: the length tells about a password.
+/// Plaintexts are padded to a multiple of this many bytes, so that a password's length does not
+/// leak.
 const STEP: usize = 32;
 
-/// Names an epoch, and its key: the beginning of the key's SHA-256.
+/// Identifies a key epoch: a prefix of the SHA-256 of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EpochId([u8; 16]);
 
@@ -42,10 +43,11 @@ impl FromStr for EpochId {
     }
 }
 
-/// Where a value stands. It opens nowhere else.
+/// The location of a sealed value. It is authenticated, so the value cannot be decrypted anywhere
+/// else.
 #[derive(Debug, Clone, Copy)]
 pub struct Place<'p> {
-    /// The Data Center.
+    /// The cluster ID.
     pub datacenter: DataCenterId,
     /// The document.
     pub path: &'p str,
@@ -54,7 +56,8 @@ pub struct Place<'p> {
 }
 
 impl Place<'_> {
-    /// What is authenticated with a value. A zero byte stands in no path and in no name.
+    /// Returns the AEAD associated data. The zero-byte separator cannot occur in a path or field
+    /// name.
     fn bytes(&self, epoch: &EpochId) -> Vec<u8> {
         let (path, field) = (self.path.as_bytes(), self.field.as_bytes());
         [b"peerage secret 1", &self.datacenter.0[..], &epoch.0, path, &[0], field].concat()
@@ -66,7 +69,7 @@ impl Place<'_> {
 pub struct EpochKey(pub(super) Zeroizing<[u8; 32]>);
 
 impl EpochKey {
-    /// A new key.
+    /// Generates a random key.
     #[doc(hidden)]
     pub fn random(rng: &mut impl CryptoRng) -> Self {
         let mut key = Zeroizing::new([0; 32]);
@@ -74,16 +77,16 @@ impl EpochKey {
         Self(key)
     }
 
-    /// The epoch of this key.
+    /// Returns the ID of this key's epoch.
     pub fn id(&self) -> EpochId {
         let hash = Sha256::new().chain_update(b"peerage epoch 1").chain_update(*self.0).finalize();
         EpochId(*hash.first_chunk().expect("a SHA-256 has 32 bytes"))
     }
 
-    /// Seals a value for its place.
+    /// Encrypts `value`, binding it to its location.
     pub fn seal(&self, place: Place, value: &Value, rng: &mut impl CryptoRng) -> Value {
         let mut text = Zeroizing::new(value.to_string().into_bytes());
-        // Spaces behind JSON mean nothing.
+        // JSON ignores trailing spaces.
         let length = text.len().next_multiple_of(STEP);
         text.resize(length, b' ');
         let mut nonce = [0; NONCE_LEN];
@@ -96,7 +99,7 @@ impl EpochKey {
         json!({ MARK: format!("{epoch}.{bytes}") })
     }
 
-    /// Opens a value that was sealed with this key for this place.
+    /// Decrypts a value. Returns `None` unless it was sealed with this key for this location.
     pub fn open(&self, place: Place, value: &Value) -> Option<Value> {
         let (epoch, bytes) = parts(value)?;
         let bytes = BASE64URL_NOPAD.decode(bytes.as_bytes()).ok()?;
@@ -122,7 +125,7 @@ pub fn is_sealed(value: &Value) -> bool {
     parts(value).is_some()
 }
 
-/// The epoch in which a value was sealed; none where it is not sealed.
+/// Returns the epoch in which `value` was sealed, or `None` if it is not sealed.
 pub fn epoch_of(value: &Value) -> Option<EpochId> {
     Some(parts(value)?.0)
 }

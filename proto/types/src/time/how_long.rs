@@ -1,10 +1,9 @@
-//! A length of time in words.
+//! Human-readable formatting of durations.
 
 use std::fmt;
 use std::time::Duration;
 
-/// The units above the second, the largest first, in seconds, with the word for one and for more. A
-/// year is 365 days.
+/// Units, largest first: length in seconds, singular and plural. A year is 365 days.
 const UNITS: [(u64, &str, &str); 5] = [
     (365 * 86_400, "year", "years"),
     (86_400, "day", "days"),
@@ -13,17 +12,17 @@ const UNITS: [(u64, &str, &str); 5] = [
     (1, "s", "s"),
 ];
 
-/// From this count of the largest unit on, the next smaller unit is left out.
+/// Count of the largest unit from which the next smaller unit is omitted.
 const COARSE_FROM: u64 = 10;
 
-/// A length of time as a person reads it, only as exact as a person needs it: `40 ms`, `2.1 s`, `41
-/// s`, `1 min 30 s`, `12 min`, `3 h 5 min`, `1 day 2 h`, `56 years`. Every message tells lengths of
-/// time in this form. The rest is cut and never rounded up.
+/// Displays a duration with limited precision: `40 ms`, `2.1 s`, `41 s`, `1 min 30 s`, `12 min`,
+/// `3 h 5 min`, `1 day 2 h`, `56 years`. All messages use this format. The remainder is truncated,
+/// never rounded up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HowLong(pub Duration);
 
 impl HowLong {
-    /// So many milliseconds.
+    /// Creates a duration from milliseconds.
     pub const fn ms(ms: u64) -> Self {
         Self(Duration::from_millis(ms))
     }
@@ -42,7 +41,7 @@ impl fmt::Display for HowLong {
         let largest = largest.unwrap_or(UNITS.len() - 1);
         let count = count(seconds, largest);
         write_unit(f, count, largest)?;
-        // Beside years a few days are of no interest, and a month has no one length.
+        // Years get no second unit: days are insignificant, and months vary in length.
         let next = Some(largest + 1).filter(|next| *next < UNITS.len() && largest > 0);
         let rest = seconds % UNITS[largest].0;
         match next.map(|next| (next, self::count(rest, next))) {

@@ -1,4 +1,5 @@
-//! What Let's Encrypt does and pebble 2.4 does not: renewal information, profiles, and the reuse of orders.
+//! Emulates what Let's Encrypt has and pebble 2.4 lacks: renewal information (ARI), profiles and
+//! order reuse.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,14 +13,14 @@ use crate::acme::tls::{Issued, serial_in_hex};
 
 const JSON: &str = "application/json";
 
-/// What the front adds to pebble.
+/// The features that the proxy adds to pebble.
 #[derive(Debug, Clone, Copy)]
 pub struct Manners {
-    /// Whether it tells when to renew, and knows `replaces` (RFC 9773).
+    /// Whether it serves renewal information and supports `replaces` (RFC 9773).
     pub has_ari: bool,
-    /// Whether a new order for the names of an open one returns that one.
+    /// Whether a new order for the names of an open order returns that order.
     pub reuses_orders: bool,
-    /// After how long a client is to ask for the window again.
+    /// The `Retry-After` of renewal information, in seconds.
     pub window_retry_seconds: u64,
 }
 
@@ -29,16 +30,16 @@ impl Default for Manners {
     }
 }
 
-/// The orders and certificates that have passed the front.
+/// The orders and certificates that have passed through the proxy.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     pub(super) manners: Manners,
-    /// The window of the certificates that were issued before it, in milliseconds since 1970.
+    /// The renewal window for certificates issued before it, in milliseconds since the Unix epoch.
     pub(super) window: Option<Range<u64>>,
     orders: Vec<Order>,
-    /// The order that each known URL belongs to.
+    /// The index of the order that each known URL belongs to.
     urls: BTreeMap<String, usize>,
-    /// By serial number.
+    /// Keyed by serial number.
     certificates: BTreeMap<String, Issued>,
 }
 
@@ -46,17 +47,17 @@ pub(super) struct Ledger {
 struct Order {
     request: Logged,
     url: String,
-    /// What pebble said of it last.
+    /// Pebble's latest representation of the order.
     body: Value,
 }
 
 impl Ledger {
-    /// The names of the order that a URL belongs to.
+    /// Returns the names of the order that a URL belongs to.
     pub(super) fn names_at(&self, url: &str) -> Option<String> {
         Some(self.orders[*self.urls.get(url)?].request.names.clone())
     }
 
-    /// The reply to a request that pebble is not to get.
+    /// Returns the response to a request that the proxy handles without pebble.
     pub(super) fn answer(&self, request: &Logged) -> Option<Message> {
         match request.call {
             Call::RenewalInfo if self.manners.has_ari => self.renewal_info(&request.url),
@@ -96,7 +97,7 @@ impl Ledger {
     fn renewal_info(&self, url: &str) -> Option<Message> {
         let Issued { from_ms, until_ms, .. } = self.certificate(url)?;
         let at = |percent| from_ms + (until_ms - from_ms) * percent / 100;
-        // A certificate tells its beginning in whole seconds.
+        // A certificate's start time has a resolution of one second.
         let chosen = self.window.clone().filter(|window| from_ms + 1000 <= window.start);
         let Range { start, end } = chosen.unwrap_or(at(66)..at(68));
         let body = json!({"suggestedWindow": {"start": rfc3339(start), "end": rfc3339(end)}});
@@ -104,12 +105,12 @@ impl Ledger {
         Some(Message::reply(200, JSON, &body.to_string()).with("retry-after", &again))
     }
 
-    /// The certificate whose identifier (RFC 9773, section 4.1) a text ends with.
+    /// Returns the certificate whose identifier (RFC 9773, section 4.1) ends `text`.
     fn certificate(&self, text: &str) -> Option<&Issued> {
         self.certificates.get(&serial_in_hex(&decoded(&text.rsplit('.').next()?.into())))
     }
 
-    /// Learns from a reply by which pebble agreed, and adds to it.
+    /// Records a successful response from pebble and adds the emulated fields to it.
     pub(super) fn amend(&mut self, request: &Logged, reply: &mut Message) {
         let mut body = reply.json();
         match (request.call, self.urls.get(&request.url).copied()) {
@@ -168,7 +169,8 @@ pub(super) fn problem(status: u16, kind: &str, detail: &str) -> Message {
     Message::reply(status, "application/problem+json", &body.to_string())
 }
 
-/// The profiles are only checked and echoed: pebble issues the same for each.
+/// Returns the profiles. They are only validated and echoed: pebble issues the same certificate for
+/// each.
 fn profiles() -> Value {
     json!({"classic": "The usual one", "shortlived": "For a few days"})
 }

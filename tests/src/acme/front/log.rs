@@ -1,4 +1,4 @@
-//! What a request asks of the CA.
+//! Records of the ACME requests that reach the CA proxy.
 
 use std::net::IpAddr;
 
@@ -9,7 +9,7 @@ use x509_parser::prelude::{FromDer, X509CertificationRequest};
 use crate::acme::http::Message;
 use crate::acme::now_ms;
 
-/// The resource that a request goes to (RFC 8555, section 7.1).
+/// The ACME resource that a request addresses (RFC 8555, section 7.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names are those of the RFC")]
 pub enum Call {
@@ -50,22 +50,22 @@ impl Call {
     }
 }
 
-/// A request that reached the front.
+/// A request received by the CA proxy.
 #[derive(Debug, Clone)]
 pub struct Logged {
-    /// What it asks for.
+    /// The ACME resource requested.
     pub call: Call,
-    /// Who sent it.
+    /// The client's address.
     pub from: IpAddr,
-    /// When it came, in milliseconds since 1970.
+    /// Arrival time, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// Its signed payload; null where it has none.
+    /// The JWS payload, or null if there is none.
     pub payload: Value,
     /// The names of the order that it belongs to, sorted and joined by commas.
     pub names: String,
-    /// The status of its reply, also of one that was lost; 0 where there is none.
+    /// The HTTP status of the response, even if the response was dropped; 0 if there was none.
     pub status: u16,
-    /// Whether pebble got it and agreed.
+    /// Whether pebble received and accepted the request.
     pub is_accepted: bool,
     pub(super) url: String,
     pub(super) account: Value,
@@ -97,7 +97,8 @@ impl Logged {
         }
     }
 
-    /// The key in the CSR of a finalization, as in [`Issued::key`](crate::acme::Issued::key).
+    /// Returns the public key in the CSR of a finalize request, encoded like
+    /// [`Issued::key`](crate::acme::Issued::key).
     pub fn key(&self) -> String {
         let der = decoded(&self.payload["csr"]);
         let (_, csr) = X509CertificationRequest::from_der(&der).expect("it holds a CSR");

@@ -1,6 +1,6 @@
-//! The CA of bad days: a TLS proxy before pebble that logs each request, and fails as a test tells it to.
+//! A TLS proxy in front of pebble that logs each request and injects faults.
 //!
-//! It passes `Host` on, so pebble's URLs and the signed ones name the front.
+//! It forwards the `Host` header, so pebble's URLs and the signed URLs name the proxy.
 
 mod ledger;
 mod log;
@@ -27,7 +27,7 @@ use crate::netlab::Namespace;
 use ledger::{Ledger, problem};
 use trap::Rule;
 
-/// How many of the last requests a failed test shows.
+/// Number of recent requests printed when a test fails.
 const SHOWN_MAX: usize = 30;
 
 /// The proxy, on port 443 of pebble's host.
@@ -38,7 +38,7 @@ pub struct Front {
 }
 
 impl Front {
-    /// The words of [`Mishap::RateLimit`].
+    /// The error detail of [`Mishap::RateLimit`].
     pub const RATE_LIMITED: &str = "too many new orders, see https://pebble.test/unpause?id=7";
 
     pub(super) fn before(pebble: &Pebble, manners: Manners) -> Self {
@@ -61,12 +61,12 @@ impl Front {
         front
     }
 
-    /// Lets the next request of this call go wrong, if its [names](Logged::names) are these.
+    /// Injects a fault into the next request of this call that has these [names](Logged::names).
     pub fn once(&self, call: Call, names: &str, mishap: Mishap) -> Trap {
         self.lay(Rule::new(Some((call, names.to_owned())), mishap))
     }
 
-    /// Lets all requests go wrong.
+    /// Injects a fault into all requests.
     pub fn always(&self, mishap: Mishap) -> Trap {
         self.lay(Rule::new(None, mishap))
     }
@@ -76,27 +76,28 @@ impl Front {
         Trap(rule)
     }
 
-    /// Suggests this window, in milliseconds since 1970, for all certificates that are issued before it.
+    /// Suggests this renewal window, in milliseconds since the Unix epoch, for all certificates
+    /// issued before it.
     pub fn suggest(&self, window: Range<u64>) {
         self.proxy.state().ledger.window = Some(window);
     }
 
-    /// All requests so far, the oldest first.
+    /// Returns all requests so far, oldest first.
     pub fn log(&self) -> Vec<Logged> {
         self.proxy.state().log.clone()
     }
 
-    /// The requests of one call.
+    /// Returns the requests of one call.
     pub fn all(&self, call: Call) -> Vec<Logged> {
         self.proxy.state().log.iter().filter(|request| request.call == call).cloned().collect()
     }
 
-    /// The requests of one call for these [names](Logged::names).
+    /// Returns the requests of one call for these [names](Logged::names).
     pub fn requests(&self, call: Call, names: &str) -> Vec<Logged> {
         self.all(call).into_iter().filter(|request| request.names == names).collect()
     }
 
-    /// How many of those pebble got and agreed to.
+    /// Returns how many requests of one call for these names pebble accepted.
     pub fn accepted(&self, call: Call, names: &str) -> usize {
         self.requests(call, names).iter().filter(|request| request.is_accepted).count()
     }
@@ -104,7 +105,7 @@ impl Front {
 
 impl Drop for Front {
     fn drop(&mut self) {
-        // This ends the thread that accepts.
+        // This ends the accept thread.
         let _ = shutdown(&self.listener, Shutdown::Both);
         if thread::panicking() {
             eprintln!("--- the last requests to the CA:");
@@ -166,7 +167,7 @@ impl Proxy {
 }
 
 impl State {
-    /// Logs a request. Returns its place in the log, and the rule that catches it.
+    /// Logs a request. Returns its index in the log, and the matching fault rule.
     fn admit(&mut self, mut request: Logged) -> (usize, Option<Arc<Rule>>) {
         request.names = self.ledger.names_at(&request.url).unwrap_or(request.names);
         let caught = self.rules.iter().position(|rule| rule.catches(&request));
@@ -178,7 +179,8 @@ impl State {
         (self.log.len() - 1, rule)
     }
 
-    /// Pebble is asked under the lock, so that of two equal orders the second one sees the first.
+    /// Returns the response to a request. Pebble is called under the lock, so that the second of
+    /// two equal orders sees the first.
     fn reply(
         &mut self,
         number: usize,

@@ -1,4 +1,4 @@
-//! What goes wrong with chosen requests.
+//! Fault injection for selected ACME requests.
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -7,38 +7,39 @@ use super::log::{Call, Logged};
 use crate::eventually;
 use crate::patience::LATER;
 
-/// What happens to a request.
+/// The fault to inject into a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mishap {
-    /// It gets 429, with a Retry-After of so many seconds.
+    /// Responds with 429 and a Retry-After of this many seconds.
     RateLimit(u64),
-    /// It gets 503, with a Retry-After of so many seconds.
+    /// Responds with 503 and a Retry-After of this many seconds.
     Overload(u64),
-    /// It gets 502 and a page in HTML, as from a load balancer.
+    /// Responds with 502 and an HTML page, like a load balancer.
     Html,
-    /// The connection closes before pebble gets it.
+    /// Closes the connection before the request reaches pebble.
     DropRequest,
     /// The connection closes after pebble has answered.
     DropReply,
-    /// It hangs before pebble gets it, as long as the trap lasts.
+    /// Holds the request back from pebble for as long as the fault is active.
     HoldRequest,
-    /// Pebble's reply hangs, as long as the trap lasts.
+    /// Holds pebble's response back for as long as the fault is active.
     HoldReply,
 }
 
-/// A mishap that lasts as long as this value. What it holds is lost, unless it is [released](Trap::release).
+/// Keeps a fault active until dropped. Held messages are lost unless they are
+/// [released](Trap::release).
 #[derive(Debug)]
 #[must_use]
 pub struct Trap(pub(super) Arc<Rule>);
 
 impl Trap {
-    /// Waits until the mishap has happened, and tells to whom.
+    /// Waits until a request triggers the fault, and returns the client's address.
     #[track_caller]
     pub fn sprung(&self) -> IpAddr {
         *eventually("a request meets the mishap", LATER, || self.0.victim.get().ok_or(&self.0))
     }
 
-    /// Lets what it holds go on.
+    /// Ends the fault and forwards the held messages.
     pub fn release(self) {
         let _ = self.0.is_released.set(true);
     }
@@ -52,11 +53,11 @@ impl Drop for Trap {
 
 #[derive(Debug)]
 pub(super) struct Rule {
-    /// The one request that is meant, by its call and its names; all requests where it is `None`.
+    /// Matches requests by resource and order names. `None` matches all requests.
     pub(super) only: Option<(Call, String)>,
     pub(super) mishap: Mishap,
     pub(super) victim: OnceLock<IpAddr>,
-    /// Set when the trap ends.
+    /// Set when the fault ends: true if held messages are to be forwarded.
     is_released: OnceLock<bool>,
 }
 
@@ -71,7 +72,7 @@ impl Rule {
         self.is_released.get().is_none() && self.only.as_ref().is_none_or(is_meant)
     }
 
-    /// Lets the mishap happen, and tells whether the connection survives it.
+    /// Triggers the fault, and returns whether the connection stays open.
     pub(super) fn spring(&self, victim: IpAddr) -> bool {
         let _ = self.victim.set(victim);
         match self.mishap {

@@ -1,4 +1,4 @@
-//! What one isolated write costs the disk of the node where it is written.
+//! Measures the disk I/O of one isolated write on the node that accepts it.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -11,16 +11,16 @@ use peerage_tests::{Agent, Fleet};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-/// How many isolated writes are made.
+/// Number of isolated writes.
 const WRITES: u32 = 20;
 
-/// The pause between two writes: longer than any commit waits for others.
+/// Interval between writes, longer than the maximum group-commit delay.
 const PAUSE: Duration = Duration::from_millis(150);
 
-/// How long a tracer may take to attach itself.
+/// Time allowed for strace to attach.
 const ATTACH: Duration = Duration::from_secs(2);
 
-/// Writes one after the other on the first node, and counts what its disk had to do.
+/// Makes sequential writes on the first node, and reports bytes written and fsyncs per write.
 pub(crate) fn isolated(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
     let agent = &fleet[0];
     write(agent);
@@ -41,7 +41,7 @@ fn write(agent: &Agent) {
     }
 }
 
-/// How often the agent has the disk synchronised during the writes; `None` without a tracer.
+/// Counts the agent's sync system calls during the writes. Returns `None` without strace.
 fn syncs_of(agent: &Agent) -> Option<u32> {
     let trace = agent.file("syncs");
     let mut command = Command::new("strace");
@@ -56,7 +56,7 @@ fn syncs_of(agent: &Agent) -> Option<u32> {
     kill_process(pid, Signal::INT).ok()?;
     tracer.wait().ok()?;
     let text = fs::read_to_string(&trace).ok()?;
-    // A call that another thread interrupts takes two lines, of which one is unfinished.
+    // strace prints a call that another thread interrupts on two lines; count only the first.
     let begun = text.lines().filter(|line| line.contains("sync(") && !line.contains("resumed"));
     u32::try_from(begun.count()).ok()
 }

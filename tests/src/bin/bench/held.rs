@@ -1,6 +1,6 @@
-//! What a replica takes in memory, and how long it takes to read it from a disk.
+//! Measures a replica's memory use and load time.
 //!
-//! All is measured in this process, without an agent: memory as the growth of the resident size.
+//! Everything runs in this process, without an agent. Memory is measured as the growth in RSS.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -14,34 +14,34 @@ use peerage_proto::time::Now;
 use peerage_tests::process::rss_bytes;
 use serde_json::{Value, json};
 
-/// How many documents have a text of how many bytes.
+/// Number of large documents, each with a string of `LARGE_BYTES` bytes.
 const LARGE: usize = 10_000;
 const LARGE_BYTES: usize = 1000;
 
-/// How many documents have one short field.
+/// Number of documents with one short field.
 const TINY: usize = 146_000;
 
-/// How many fields one document has. No node writes so many: they come from several nodes that did
-/// not know of each other.
+/// Number of fields in the single wide document. No node may write this many, so they come from
+/// concurrent writers.
 const FIELDS: usize = 20_000;
 const WRITERS: usize = 5;
 
-/// How many documents are written as one commit.
+/// Number of documents per commit.
 const COMMIT: usize = 10_000;
 
 const DATACENTER: DataCenterId = DataCenterId([1; 16]);
 
-/// A change as a disk holds it.
+/// A change in its on-disk encoding.
 type Stored = Arc<[u8]>;
 
-/// Measures documents of three kinds.
+/// Measures large, tiny and wide documents.
 pub(crate) fn held(cell: &mut impl FnMut(&str, String)) {
     let text = |n: usize| (format!("vm/{n}"), "text".to_owned(), json!("x".repeat(LARGE_BYTES)));
     let tiny = |n: usize| (format!("vm/{n}"), "node".to_owned(), json!(n));
     let large = written(0, COMMIT, (0..LARGE).map(text));
     let tiny = written(0, COMMIT, (0..TINY).map(tiny));
-    // What was measured stays in memory, or the next replica would take its place and show too
-    // little growth.
+    // Keep each measured replica alive, or the next would reuse its memory and show too little
+    // growth.
     let _measured =
         [("10,000 documents of 1 kB", large), ("146,000 documents of one number", tiny)].map(
             |(what, changes)| {
@@ -69,8 +69,8 @@ pub(crate) fn held(cell: &mut impl FnMut(&str, String)) {
     cell("one document of 20,000 fields: merged", seconds(started.elapsed()));
 }
 
-/// The changes of one writer that set these fields, so many in one commit. Another thread makes them, so that no memory
-/// that it gives back is there for the replica that is measured.
+/// Returns the changes with which one writer sets `fields`, `together` per commit. They are built
+/// on another thread, so that the measured replica cannot reuse the freed memory.
 fn written(
     writer: usize,
     together: usize,

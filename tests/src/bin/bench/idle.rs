@@ -1,4 +1,4 @@
-//! What an idle agent costs, and what an agent costs that holds documents.
+//! Measures the resource use of an idle agent, with and without documents.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -8,19 +8,19 @@ use peerage_tests::process::{cpu_seconds, own_bytes, rss_bytes, wake_ups, writte
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
-/// How long a fleet is left alone before it counts as idle. An agent gives freed memory back every 20 s.
+/// Time before a fleet counts as idle. An agent returns freed memory to the OS every 20 s.
 const SETTLE: Duration = Duration::from_secs(25);
 
-/// How long one run measures.
+/// Duration of one measurement.
 const WINDOW: Duration = Duration::from_secs(12);
 
-/// How many documents are held.
+/// Number of documents to store.
 const DOCUMENTS: usize = 1000;
 
-/// How large each is, in bytes.
+/// Size of each document, in bytes.
 const DOCUMENT_BYTES: usize = 1024;
 
-/// The meters of an agent that only grow.
+/// A sample of an agent's monotonic resource counters.
 struct Meter {
     cpu_seconds: f64,
     wake_ups: f64,
@@ -41,7 +41,7 @@ impl Meter {
     }
 }
 
-/// Leaves the fleet alone and reads the meters before and after.
+/// Samples the counters before and after a period without activity.
 pub(crate) fn idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
     thread::sleep(SETTLE);
     let (mut cpu, mut rss, mut disk, mut traffic) = (vec![], vec![], vec![], vec![]);
@@ -62,8 +62,7 @@ pub(crate) fn idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, Strin
             }
         }
     }
-    // One tick of the kernel's clock in a window is a coarse measure of one agent: the mean of all
-    // is the finer one.
+    // CPU time is counted in kernel ticks, which is coarse for one agent, so use the mean of all.
     let mean = cpu.iter().sum::<f64>() / cpu.len() as f64;
     cell("idle, per agent: CPU (mean)", format!("{mean:.2} %"));
     cell("idle, per agent: memory (RSS)", megabytes(quantile(&rss, 0.5)));
@@ -77,7 +76,7 @@ pub(crate) fn idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, Strin
     cell("idle, per agent: written to disk (most)", format!("{:.0} B/min", quantile(&disk, 1.0)));
 }
 
-/// Reads the memory of idle agents that serve no pages.
+/// Measures the memory of idle agents with the web UI turned off.
 pub(crate) fn without_web(nodes: usize, cell: &mut impl FnMut(&str, String)) {
     let agent = |i| Agent::named(&format!("pve-{i}")).env("PEERAGE_WEB", "off");
     let fleet = Fleet::found_of((1..=nodes).map(agent).collect());
@@ -87,12 +86,12 @@ pub(crate) fn without_web(nodes: usize, cell: &mut impl FnMut(&str, String)) {
     cell("idle with the web off, per agent: of that in no file", memory(&fleet, own_bytes));
 }
 
-/// The median of what the agents hold.
+/// Formats the median of a memory metric over all agents.
 fn memory(fleet: &Fleet, of: fn(u32) -> f64) -> String {
     megabytes(quantile(&Vec::from_iter(fleet.iter().map(|agent| of(agent.pid()))), 0.5))
 }
 
-/// Writes documents, and reads the memory of the agents that hold them.
+/// Writes documents, then measures the agents' memory.
 pub(crate) fn documents(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
     for i in 0..DOCUMENTS {
         let agent = &fleet[i % fleet.len()];

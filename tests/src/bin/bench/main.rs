@@ -1,8 +1,8 @@
-//! The bench: prints one table of what peerage costs and how fast it is, at several sizes.
+//! The main benchmark: prints a table of resource use and latency at several cluster sizes.
 //!
 //! `cargo run --profile dist --features bench --bin bench -- [--nodes 3,10,32] [--rows join,idle]
-//! [--runs 5]`. Agents are processes of the binary of the same profile, all on this machine, so
-//! that N agents share its cores: what is told for many is an upper bound.
+//! [--runs 5]`. The agents run the binary of the same profile and share this machine's cores, so
+//! the results for large clusters are upper bounds.
 
 mod disk;
 mod held;
@@ -47,22 +47,22 @@ const ROWS: [&str; 19] = [
     "held",
 ];
 
-/// The groups that measure two agents at most, however many there are beside them.
+/// Groups that use at most two agents, whatever the cluster size.
 const OF_FEW: [&str; 3] = ["users", "pages", "held"];
 
-/// How long a measured state may take before the bench gives up.
+/// Timeout for reaching a measured state.
 const GIVE_UP: Duration = Duration::from_secs(120);
 
-/// Measures what peerage costs and how fast it is.
+/// Measure the resource use and latency of peerage.
 #[derive(Debug, Parser)]
 struct Plan {
-    /// The sizes, in nodes, at least two
+    /// Cluster sizes to measure, at least two nodes each
     #[arg(long, value_delimiter = ',', default_value = "3,10,32", value_parser = at_least(2))]
     nodes: Vec<usize>,
-    /// The groups of rows
+    /// Groups of rows to measure
     #[arg(long, value_delimiter = ',', default_values = ROWS, value_parser = ROWS)]
     rows: Vec<String>,
-    /// How often each is measured
+    /// Number of runs for each measurement
     #[arg(long, default_value = "5", value_parser = at_least(1))]
     runs: usize,
 }
@@ -99,7 +99,7 @@ fn main() {
     );
 }
 
-/// Measures all rows of the plan at one size.
+/// Measures all selected rows at one cluster size.
 fn measure(nodes: usize, plan: &Plan, table: &mut Table) {
     let wants = |row: &str| plan.rows.iter().any(|wanted| wanted == row);
     let mut cell = cell_of(nodes, table);
@@ -154,7 +154,7 @@ fn measure(nodes: usize, plan: &Plan, table: &mut Table) {
     }
 }
 
-/// Fills the cells of one size, and tells each as it comes.
+/// Returns a callback that stores a result for this cluster size and prints it as progress.
 fn cell_of(nodes: usize, table: &mut Table) -> impl FnMut(&str, String) {
     move |row, figure| {
         eprintln!("N = {nodes}: {row}: {figure}");
@@ -162,8 +162,8 @@ fn cell_of(nodes: usize, table: &mut Table) -> impl FnMut(&str, String) {
     }
 }
 
-/// How long it takes until all agents are as `right` says, from `started` on. Each is asked only
-/// until it is.
+/// Returns the time from `started` until every agent has satisfied the predicate. An agent is no
+/// longer polled once it has.
 fn until_all(agents: &[&Agent], started: Instant, right: impl Fn(&Agent) -> bool) -> Duration {
     let mut waiting: Vec<_> = agents.to_vec();
     while !waiting.is_empty() {
@@ -176,12 +176,12 @@ fn until_all(agents: &[&Agent], started: Instant, right: impl Fn(&Agent) -> bool
     started.elapsed()
 }
 
-/// The median of the measured times, in milliseconds.
+/// Formats the median, in milliseconds.
 fn median_ms(measured: &[Duration]) -> String {
     format!("{:.1} ms", quantile(measured, 0.5).as_secs_f64() * 1000.0)
 }
 
-/// The median of the measured times, and the worst but for one in a hundred, in milliseconds.
+/// Formats the median and the 99th percentile, in milliseconds.
 fn cell_ms(measured: &[Duration]) -> String {
     let worst = quantile(measured, 0.99).as_secs_f64() * 1000.0;
     format!("{}, p99 {worst:.1} ms", median_ms(measured))

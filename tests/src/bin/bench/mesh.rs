@@ -1,4 +1,4 @@
-//! How soon nodes find each other, and notice that one is gone.
+//! Measures the latency of joining, cold starts and failure detection.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::{median_ms, until_all};
 
-/// How many pairs of kills are one run: the time of a kill depends on the moment of the next beat.
+/// Pairs of kills per run. Detection time depends on when the next heartbeat is due.
 const KILLS_PER_RUN: usize = 5;
 
 /// Forms a fleet of `nodes` in every run: all but one join at once, then the last one joins.
@@ -37,7 +37,7 @@ pub(crate) fn join(nodes: usize, runs: usize, cell: &mut impl FnMut(&str, String
     kept.expect("there was a run")
 }
 
-/// Kills all and starts all, in every run.
+/// Kills and restarts all agents in every run.
 pub(crate) fn cold_start(fleet: &mut Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
     let mut measured = Vec::new();
     for _ in 0..runs {
@@ -49,7 +49,7 @@ pub(crate) fn cold_start(fleet: &mut Fleet, runs: usize, cell: &mut impl FnMut(&
     cell("cold start of all, until all see all", median_ms(&measured));
 }
 
-/// Kills one node of a fleet at rest, and then another while the news of its return flow.
+/// Kills one node of an idle fleet, then another while the first one's return is being gossiped.
 pub(crate) fn down(fleet: &mut Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
     let (mut at_rest, mut amid_news) = (Vec::new(), Vec::new());
     for pair in 0..runs * KILLS_PER_RUN {
@@ -64,7 +64,7 @@ pub(crate) fn down(fleet: &mut Fleet, runs: usize, cell: &mut impl FnMut(&str, S
     }
 }
 
-/// Returns how long it took until all survivors said that the victim is down.
+/// Kills and restarts `victim`. Returns the time until all survivors reported it down.
 fn kill_and_restart(fleet: &mut Fleet, victim: usize) -> Duration {
     let started = Instant::now();
     fleet[victim].kill();

@@ -1,4 +1,4 @@
-//! What the pages, calls through another node and sign-ins cost.
+//! Measures the cost of the web listener, forwarded requests, event streams and sign-ins.
 
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,20 +13,20 @@ use peerage_tests::{Agent, Fleet};
 
 use super::cell_ms;
 
-/// How long an agent settles before its memory is read.
+/// Time to let an agent settle before its memory is read.
 const SETTLED: Duration = Duration::from_secs(5);
 
-/// How many questions are timed.
+/// Number of timed requests.
 const ASKED: usize = 1000;
 
-/// How many event streams are open at once, from how many addresses.
+/// Number of concurrent event streams, spread over `ADDRESSES` source addresses.
 const STREAMS: usize = 500;
 const ADDRESSES: usize = 10;
 
-/// How many people sign in again and again, each from an address of its own.
+/// Number of users who sign in repeatedly, each from a separate address.
 const PEOPLE: u8 = 4;
 
-/// Measures all of it on agents whose Data Center has nothing else.
+/// Runs all measurements of this module on otherwise empty clusters.
 pub(crate) fn pages(runs: usize, cell: &mut impl FnMut(&str, String)) {
     listening(runs, cell);
     through(cell);
@@ -34,7 +34,7 @@ pub(crate) fn pages(runs: usize, cell: &mut impl FnMut(&str, String)) {
     sign_in(cell);
 }
 
-/// The memory of an idle agent that listens for browsers, beside one that does not.
+/// Compares the memory of an idle agent with and without the web listener.
 fn listening(runs: usize, cell: &mut impl FnMut(&str, String)) {
     let idle = |web: &[&str]| {
         let mut agent = Agent::named("pve-1").args(web);
@@ -49,7 +49,7 @@ fn listening(runs: usize, cell: &mut impl FnMut(&str, String)) {
     cell("listening for browsers: memory of an idle agent", figure);
 }
 
-/// A question through another node, beside the same question asked there.
+/// Compares a request forwarded through another node with the same request made directly.
 fn through(cell: &mut impl FnMut(&str, String)) {
     let fleet = Fleet::found(2);
     let open = |agent: &Agent| Connection::open(&agent.socket()).expect("the agent answers");
@@ -60,7 +60,7 @@ fn through(cell: &mut impl FnMut(&str, String)) {
         assert_eq!(answer.status, 200, "{answer:?}");
         asked.elapsed()
     };
-    // In turns, so that what else the machine does hits both.
+    // Alternate, so that background load affects both equally.
     let both: Vec<_> = (0..ASKED)
         .map(|_| (ask(&mut here, "status"), ask(&mut there, "nodes/pve-2/status")))
         .collect();
@@ -75,7 +75,7 @@ fn streams(runs: usize, cell: &mut impl FnMut(&str, String)) {
         let agent = Agent::start("pve-1");
         agent.create("north");
         let token = token(&agent);
-        // A first one, so that what all share is there before.
+        // Open one stream first, so that shared allocations are not counted.
         let first = secure(&agent, Ipv4Addr::LOCALHOST).expect("it is taken in");
         let _first = begin(first, "/api/v1/events", &token, "id: ").expect("it follows");
         let before = rss_bytes(agent.pid());
@@ -97,7 +97,7 @@ fn streams(runs: usize, cell: &mut impl FnMut(&str, String)) {
     cell("500 open event streams over HTTPS: memory (worst)", figure);
 }
 
-/// The header of a token that may look at everything.
+/// Creates a read-only API token and returns its Authorization header.
 pub(crate) fn token(agent: &Agent) -> String {
     agent.cli(&["user", "add", "ada"]).exits(0);
     agent.cli(&["grant", "add", "--to", "user:ada", "--role", "Auditor", "--path", "/"]).exits(0);
@@ -105,7 +105,7 @@ pub(crate) fn token(agent: &Agent) -> String {
     format!("Authorization: Bearer {}", made.stdout.trim())
 }
 
-/// How long others wait while people sign in, beside an agent that nobody signs in to.
+/// Compares request latency with and without concurrent password sign-ins.
 fn sign_in(cell: &mut impl FnMut(&str, String)) {
     let agent = Agent::start("pve-1");
     agent.create("north");

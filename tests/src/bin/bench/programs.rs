@@ -1,4 +1,5 @@
-//! How soon a write is in the files of all hosts, and what that costs while nothing changes.
+//! Measures how soon a write reaches the generated files on all hosts, and the idle cost of the
+//! settings consumers.
 
 use std::fs;
 use std::path::PathBuf;
@@ -12,13 +13,14 @@ use serde_json::json;
 
 use crate::{cell_ms, idle, until_all};
 
-/// How many writes are measured.
+/// Number of measured writes.
 const WRITES: u64 = 100;
 
-/// The pause between writes, so that each is alone.
+/// Interval between writes, so that they do not overlap.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Gives each of `nodes` agents a folder of files, a template and a hook, and writes.
+/// Configures a mirror directory, a template and a hook on each of `nodes` agents, then times
+/// writes.
 pub(crate) fn programs(nodes: usize, runs: usize, cell: &mut impl FnMut(&str, String)) {
     let mirroring = |i: usize| {
         let agent = Agent::named(&format!("pve-{i}"));
@@ -79,7 +81,7 @@ pub(crate) fn programs(nodes: usize, runs: usize, cell: &mut impl FnMut(&str, St
     });
 }
 
-/// Turns on one consumer of each other kind. Answers with the server that they send to.
+/// Enables one consumer of each remaining kind. Returns the server that they send to.
 fn turn_on_the_rest(agent: &Agent) -> Server {
     let server = Server::start(Protocol::Http);
     let (port, url) = (server.port, format!("http://127.0.0.1:{}", server.port));

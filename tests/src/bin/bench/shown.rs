@@ -1,4 +1,4 @@
-//! How fast the pages of a Data Center come, how large they are, and how fast open ones follow a change.
+//! Measures the web UI: page latency, page size, and how fast open pages reflect a change.
 
 use std::io::{Read, Write};
 use std::net::Ipv4Addr;
@@ -13,32 +13,32 @@ use serde_json::{Value, json};
 use super::pages::token;
 use super::{cell_ms, median_ms};
 
-/// How long the fleet comes to rest before anything is measured.
+/// Time to let the fleet settle before measuring.
 const CALM: Duration = Duration::from_secs(5);
 
-/// How many times the first page is asked for.
+/// Number of requests for the start page.
 const ASKED: usize = 500;
 
-/// How many pages are open at once, from how many addresses.
+/// Number of concurrently open pages, spread over `ADDRESSES` source addresses.
 const OPEN: usize = 500;
 const ADDRESSES: usize = 10;
 
-/// How many of the open pages ask again at the same time.
+/// Number of open pages that reload concurrently.
 const AT_ONCE: usize = 4;
 
-/// How many changes are followed.
+/// Number of changes to time.
 const CHANGES: usize = 5;
 
-/// How often a browser opens the page.
+/// Number of page loads in a real browser.
 const VISITS: usize = 5;
 
-/// Measures all of it at the size of this fleet.
+/// Runs all measurements of this module on `fleet`.
 pub(crate) fn shown(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
     let agent = &fleet[0];
     agent.set("storages/nas1", json!({"server": "192.0.2.9"}));
     let token = token(agent);
     let mut stream = secure(agent, Ipv4Addr::LOCALHOST).expect("it is taken in");
-    // All agents share the processor, and have just met.
+    // The agents share the CPU and have only just connected.
     thread::sleep(CALM);
     let times: Vec<Duration> = (0..ASKED)
         .map(|_| {
@@ -57,7 +57,7 @@ pub(crate) fn shown(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
     browsing(agent, cell);
 }
 
-/// The stylesheet, the script and the icon of the first page.
+/// Returns the paths of the start page's stylesheet, script and icon.
 fn assets(agent: &Agent, token: &str) -> Vec<String> {
     let stream = secure(agent, Ipv4Addr::LOCALHOST).expect("it is taken in");
     let page = whole(stream, "/", token);
@@ -65,18 +65,19 @@ fn assets(agent: &Agent, token: &str) -> Vec<String> {
     paths.map(str::to_owned).collect()
 }
 
-/// A page that is not compressed.
+/// Fetches a page without compression.
 fn whole(mut stream: Secure, path: &str, token: &str) -> String {
     let request =
         format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{token}\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("it is taken");
     let mut answer = Vec::new();
-    // The agent may close without the last word of TLS.
+    // The agent may close without a TLS close_notify.
     let _ = stream.read_to_end(&mut answer);
     String::from_utf8_lossy(&answer).into_owned()
 }
 
-/// Asks for something as browsers do, compressed, on a connection that stays; returns the body as it came.
+/// Fetches `path` like a browser, with gzip over a keep-alive connection. Returns the undecoded
+/// body.
 fn fetched(stream: &mut Secure, path: &str, token: &str) -> Vec<u8> {
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: localhost\r\nAccept-Encoding: gzip\r\n{token}\r\n\r\n"
@@ -100,7 +101,7 @@ fn fetched(stream: &mut Secure, path: &str, token: &str) -> Vec<u8> {
     }
 }
 
-/// How long a change takes until every open page has asked for itself again.
+/// Measures the time from a change until every open page has reloaded.
 fn following(agent: &Agent, token: &str, cell: &mut impl FnMut(&str, String)) {
     let open = |n: usize| {
         let from = Ipv4Addr::new(127, 0, 1, (n % ADDRESSES) as u8 + 1);
@@ -131,7 +132,7 @@ fn following(agent: &Agent, token: &str, cell: &mut impl FnMut(&str, String)) {
     cell("a change, until 500 open pages show it", median_ms(&times));
 }
 
-/// Reads what has come so far.
+/// Discards the data received so far.
 fn drain(page: &mut Secure) {
     page.sock.set_nonblocking(true).expect("a socket can be so");
     let mut piece = [0; 4096];
@@ -139,7 +140,7 @@ fn drain(page: &mut Secure) {
     page.sock.set_nonblocking(false).expect("a socket can be so");
 }
 
-/// From a sign-in link to the page, and to the first paint, in a real browser.
+/// Measures the time from a sign-in link to the page, and to the first paint, in a real browser.
 fn browsing(agent: &Agent, cell: &mut impl FnMut(&str, String)) {
     if !peerage_tests::skip::is_installed("chromedriver") {
         return eprintln!("  not measured: chromedriver is not installed");
@@ -151,7 +152,7 @@ fn browsing(agent: &Agent, cell: &mut impl FnMut(&str, String)) {
         browser.sign_in(agent);
         links.push(begun.elapsed());
         browser.open("/");
-        // The browser tells of it a little after.
+        // The browser reports the paint timing with a short delay.
         let script = "return performance.getEntriesByName('first-contentful-paint')[0]?.startTime";
         let paint = until("the page is painted", SOON, || browser.run(script), Value::is_number);
         paints.push(Duration::from_secs_f64(paint.as_f64().unwrap_or_default() / 1e3));

@@ -1,5 +1,4 @@
-//! What strangers can do to an agent in a minute: how long the others wait meanwhile, and what
-//! memory it takes.
+//! Measures how a minute of attacks by unauthenticated peers affects an agent's latency and memory.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,7 +10,7 @@ use serde_json::json;
 
 use super::{GIVE_UP, until_all};
 
-/// How long each attack lasts.
+/// Duration of each attack.
 const LASTS: Duration = Duration::from_secs(60);
 
 /// Measures under each attack, `runs` times over a minute, how long a new node takes to join and

@@ -1,4 +1,4 @@
-//! What users of the host cost the others when they only hold on to connections and answers.
+//! Measures how local users who hold idle connections or unread responses affect other clients.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,16 +11,16 @@ use serde_json::json;
 
 use super::{GIVE_UP, median_ms};
 
-/// How many users hold how many idle connections.
+/// Number of local users, each holding `IDLE` idle connections.
 const USERS: u32 = 5;
 const IDLE: usize = 128;
 
-/// How many answers nobody reads, of how many documents of what size.
+/// Number of unread responses, each listing `DOCUMENTS` documents of `DOCUMENT_BYTES` bytes.
 const UNREAD: usize = 60;
 const DOCUMENTS: usize = 22;
 const DOCUMENT_BYTES: usize = 900_000;
 
-/// Measures both kinds of users on an agent whose Data Center has nothing else.
+/// Measures both kinds of load on an otherwise empty cluster.
 pub(crate) fn users(runs: usize, cell: &mut impl FnMut(&str, String)) {
     let Some(other) = User::nth(USERS) else {
         return eprintln!("  not measured: only root can be other users of the host");
@@ -70,8 +70,7 @@ fn unread(agent: &Agent, name: &str, user: User, runs: usize, cell: &mut impl Fn
             thread::sleep(Duration::from_millis(1));
         }
         most = most.max(rss_bytes(agent.pid()));
-        // The allocator may give a run the memory that an earlier run took, so the growth may be
-        // below zero.
+        // A run may reuse memory allocated in an earlier run, so the growth can be negative.
         grown.push((most - before).max(0.0));
         slowest.push(worst);
     }

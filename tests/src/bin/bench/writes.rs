@@ -1,4 +1,4 @@
-//! How soon a write is everywhere, and how many there can be.
+//! Measures write replication latency and throughput.
 
 use std::path::Path;
 use std::sync::mpsc;
@@ -12,39 +12,39 @@ use serde_json::json;
 
 use crate::{median_ms, until_all};
 
-/// How many single writes are measured.
+/// Number of single writes to time.
 const SINGLE_WRITES: usize = 200;
 
-/// How large a value is, in bytes.
+/// Size of a value, in bytes.
 const VALUE_BYTES: usize = 256;
 
-/// The pause between single writes, so that each is alone.
+/// Interval between single writes, so that they do not overlap.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// How long one write may take to be everywhere.
+/// Timeout for one write to reach all nodes.
 const ONE_WRITE_BOUND: Duration = Duration::from_secs(30);
 
-/// For how long writers write as fast as they can.
+/// Duration of a sustained-write run.
 const SUSTAINED_FOR: Duration = Duration::from_secs(3);
 
-/// How many writers there are in all, spread over the agents. Enough for commits to be shared.
+/// Total number of writers across all agents. Large enough for group commit to take effect.
 const WRITERS: usize = 32;
 
-/// How often each of two versions is measured before the other one has its turn.
+/// Number of consecutive runs on one version before switching to the other.
 const SERIES: usize = 3;
 
-/// A slow member stands still for the first time, and then runs for the second.
+/// A slow member alternates between being stopped for this long and running for `SLOW_RUNS`.
 const SLOW_STANDS: Duration = Duration::from_millis(490);
 const SLOW_RUNS: Duration = Duration::from_millis(10);
 
-/// How many documents are imported, and how large the text in each is, in bytes.
+/// Number of imported documents, each with a string of `IMPORTED_BYTES` bytes.
 const IMPORTED: usize = 10_000;
 const IMPORTED_BYTES: usize = 1000;
 
-/// How many documents each writer takes in turn.
+/// Number of documents that each writer cycles through.
 const DOCUMENTS_PER_WRITER: u64 = 64;
 
-/// Writes on one node after the other, and takes the time until the last node shows the write.
+/// Writes on each node in turn, and measures the time until the write is visible on all nodes.
 pub(crate) fn single(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
     let (told, seen) = mpsc::channel();
     let mut watches: Vec<_> =
@@ -86,12 +86,13 @@ pub(crate) fn single(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
     cell("one 256 B write, readable on all, p99", format!("{p99:.1} ms"));
 }
 
-/// Writes on all nodes as fast as they take it, and counts the time until all hold the same.
+/// Measures write throughput on all nodes, including the time to converge.
 pub(crate) fn sustained(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
     cell("sustained writes, all converged", format!("{:.0}/s", median_rate(fleet, runs)));
 }
 
-/// Writes on all nodes but one, in turn while that one keeps up and while it mostly stands still.
+/// Compares the throughput of the other nodes while one node is healthy and while it is mostly
+/// stopped.
 pub(crate) fn beside_a_slow_one(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
     let (slow, others) = (&fleet[0], Vec::from_iter(&fleet[1..]));
     let mut ratios = Vec::new();
@@ -113,8 +114,8 @@ pub(crate) fn beside_a_slow_one(fleet: &Fleet, runs: usize, cell: &mut impl FnMu
     cell("sustained writes beside a slow member, against none", with_spread(&ratios, ""));
 }
 
-/// Writes in turn on the nodes of one Data Center, and on as many agents that each have their own.
-/// The lone agents replicate nothing, so their rate is the upper bound.
+/// Compares the throughput of a cluster with that of as many single-node clusters. Those replicate
+/// nothing, so their rate is the upper bound.
 pub(crate) fn beside_lone_agents(nodes: usize, runs: usize, cell: &mut impl FnMut(&str, String)) {
     let (joined, lone) = (Fleet::found(nodes), Fleet::start(nodes));
     lone.iter().for_each(|agent| agent.create("lone"));
@@ -129,7 +130,8 @@ pub(crate) fn beside_lone_agents(nodes: usize, runs: usize, cell: &mut impl FnMu
     cell("sustained writes, against agents that replicate nothing", with_spread(&ratios, ""));
 }
 
-/// Writes in turn on a new Data Center of the older version that `PEERAGE_OLD_BIN` names, and on one of this version.
+/// Compares the throughput of this version with that of the binary in `PEERAGE_OLD_BIN`, on fresh
+/// clusters.
 pub(crate) fn beside_an_older_version(
     nodes: usize,
     runs: usize,
@@ -151,20 +153,21 @@ pub(crate) fn beside_an_older_version(
     cell("sustained writes, against the older version", with_spread(&ratios, ""));
 }
 
-/// The median of so many [`rate`]s of a whole fleet, each with new documents.
+/// Returns the median [`rate`] of the whole fleet over `runs` runs, each with new documents.
 fn median_rate(fleet: &Fleet, runs: usize) -> f64 {
     let agents: Vec<_> = fleet.iter().collect();
     let rates: Vec<_> = (0..runs).map(|run| rate(&agents, &format!("bench/{run}"))).collect();
     quantile(&rates, 0.5)
 }
 
-/// How many writes these agents take in a second, below a path, until all of them hold the same.
+/// Returns the writes per second that `agents` sustain under `path`, including the time to
+/// converge.
 fn rate(agents: &[&Agent], path: &str) -> f64 {
     let started = Instant::now();
     let written = write_on_all(agents, path, started);
     let writing = started.elapsed();
     let mut took = writing;
-    // The digests of all must be equal at one moment, so the first agent is asked anew for each
+    // All digests must be equal at the same moment, so query the first agent again for each
     // comparison.
     while agents.iter().any(|agent| agent.digest() != agents[0].digest()) {
         took = until_all(agents, started, |agent| agent.digest() == agents[0].digest());
@@ -173,8 +176,8 @@ fn rate(agents: &[&Agent], path: &str) -> f64 {
     written as f64 / took.as_secs_f64()
 }
 
-/// Writes many documents with one request, and takes the time until they are on the disk of that
-/// node, and on all.
+/// Imports many documents in one request, and measures the rate until they are on that node's disk
+/// and on all nodes.
 pub(crate) fn import(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
     let (mut here, mut everywhere) = (Vec::new(), Vec::new());
     let agents: Vec<_> = fleet.iter().collect();
@@ -211,7 +214,7 @@ fn write_on_all(agents: &[&Agent], path: &str, started: Instant) -> u64 {
     })
 }
 
-/// Writes until the time is over; returns how many writes were acknowledged.
+/// Writes for `SUSTAINED_FOR`, and returns the number of acknowledged writes.
 fn write_on(socket: &Path, path: &str, started: Instant) -> u64 {
     let mut connection = Connection::open(socket).expect("the agent answers");
     let value = "x".repeat(VALUE_BYTES);

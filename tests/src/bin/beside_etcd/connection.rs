@@ -1,4 +1,4 @@
-//! The client of both sides: one question at a time over a connection that stays open.
+//! The HTTP client used for both systems: one request at a time over a persistent connection.
 
 use std::io;
 use std::path::Path;
@@ -13,14 +13,14 @@ use tokio::net::{TcpStream, UnixStream};
 
 /// A connection that speaks HTTP/1.1 or HTTP/2.
 pub(crate) enum Connection {
-    /// Over a unix socket.
+    /// HTTP/1.1 over a Unix socket.
     One(http1::SendRequest<Full<Bytes>>),
-    /// Over TCP.
+    /// HTTP/2 over TCP.
     Two(http2::SendRequest<Full<Bytes>>),
 }
 
 impl Connection {
-    /// Speaks HTTP/1.1 over this socket.
+    /// Opens an HTTP/1.1 connection to a Unix socket.
     pub(crate) async fn unix(socket: &Path) -> io::Result<Self> {
         let stream = TokioIo::new(UnixStream::connect(socket).await?);
         let (sender, driver) = http1::handshake(stream).await.map_err(io::Error::other)?;
@@ -28,7 +28,7 @@ impl Connection {
         Ok(Self::One(sender))
     }
 
-    /// Speaks HTTP/2 with this port of this machine.
+    /// Opens an HTTP/2 connection to a local port.
     pub(crate) async fn tcp(port: u16) -> io::Result<Self> {
         let stream = TcpStream::connect(("127.0.0.1", port)).await?;
         stream.set_nodelay(true)?;
@@ -38,7 +38,7 @@ impl Connection {
         Ok(Self::Two(sender))
     }
 
-    /// Sends a request; returns when the answer begins.
+    /// Sends a request, and returns once the response headers arrive.
     pub(crate) async fn send(
         &mut self,
         request: Request<Full<Bytes>>,
@@ -57,20 +57,20 @@ impl Connection {
     }
 }
 
-/// The numbers that are written under a key, as a node tells them.
+/// A watch stream that yields the numbers written under a key.
 pub(crate) struct Watch {
-    /// The connection that carries the answer, as long as it is open.
+    /// Keeps the connection of the stream open.
     pub(crate) _connection: Connection,
-    /// The answer, which does not end.
+    /// The streaming response body.
     pub(crate) body: Incoming,
-    /// What has come and is not read yet.
+    /// Bytes received but not yet parsed.
     pub(crate) pending: Vec<u8>,
-    /// Takes the next whole message off what has come, and the numbers out of it.
+    /// Removes the next complete message from the buffer and returns the numbers in it.
     pub(crate) take: fn(&mut Vec<u8>) -> Option<Vec<u64>>,
 }
 
 impl Watch {
-    /// What came next; `None` at the end.
+    /// Returns the numbers in the next message, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Option<Vec<u64>> {
         loop {
             if let Some(numbers) = (self.take)(&mut self.pending) {

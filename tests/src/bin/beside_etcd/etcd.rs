@@ -1,4 +1,4 @@
-//! The side of etcd: its server with its defaults, asked by gRPC.
+//! The etcd side of the comparison: servers with default settings, accessed over gRPC.
 
 use std::fs::File;
 use std::io;
@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use crate::connection::{Connection, Watch};
 use crate::side::{Client, Side};
 
-/// Members of one cluster.
+/// An etcd cluster.
 pub(crate) struct Etcd {
     members: Vec<Member>,
     /// Data and logs.
@@ -29,7 +29,7 @@ struct Member {
     child: Option<Child>,
 }
 
-/// What `etcd --version` says first.
+/// Returns the first line of `etcd --version`.
 pub(crate) fn version() -> io::Result<String> {
     let output = Command::new("etcd").arg("--version").output()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -37,7 +37,7 @@ pub(crate) fn version() -> io::Result<String> {
 }
 
 impl Etcd {
-    /// Starts a cluster of so many members, and waits until it takes writes.
+    /// Starts a cluster of `nodes` members and waits until it accepts writes.
     pub(crate) fn found(nodes: usize) -> Self {
         let mut ports = free_ports(2 * nodes).into_iter();
         let mut port = || ports.next().expect("there are enough");
@@ -52,7 +52,7 @@ impl Etcd {
         etcd
     }
 
-    /// Asks a member whether it knows a leader.
+    /// Checks that a member knows a leader.
     fn healthy(&self, node: usize) -> Result<(), String> {
         let endpoint = format!("http://127.0.0.1:{}/health", self.members[node].client_port);
         let output = Command::new("curl").args(["-s", &endpoint]).output();
@@ -127,11 +127,11 @@ impl Drop for Etcd {
     }
 }
 
-/// A connection with a member.
+/// A gRPC client of one member.
 pub(crate) struct Asked(Connection);
 
 impl Asked {
-    /// Calls a method of etcd, and waits for the answer.
+    /// Calls an etcd method and waits for the response.
     async fn ask<A: Message + Default>(
         &mut self,
         method: &str,
@@ -152,7 +152,7 @@ impl Asked {
         method: &str,
         question: &impl Message,
     ) -> io::Result<Response<Incoming>> {
-        // A message comes behind a byte that says whether it is compressed, and its length.
+        // A gRPC message is prefixed with a compression flag byte and its length.
         let mut body = vec![0; 5];
         question.encode(&mut body).expect("it grows");
         let length = body.len() - 5;
@@ -182,7 +182,7 @@ impl Client for Asked {
     }
 
     async fn state(&mut self) -> io::Result<String> {
-        // A member answers this itself, by what it holds.
+        // A serializable read, which the member serves from its local state.
         let question = Range { key: b"bench".to_vec(), local: true };
         let answer: Answer = self.ask("KV/Range", &question).await?;
         Ok(answer.header.unwrap_or_default().revision.to_string())
@@ -196,7 +196,7 @@ impl Client for Asked {
     }
 }
 
-/// The numbers in the next message of a watch.
+/// Parses the next watch message into the numbers written.
 fn take(pending: &mut Vec<u8>) -> Option<Vec<u64>> {
     let told: Told = take_message(pending)?;
     let pairs = told.events.into_iter().filter_map(|event| event.pair);
@@ -204,7 +204,7 @@ fn take(pending: &mut Vec<u8>) -> Option<Vec<u64>> {
     Some(numbers.collect())
 }
 
-/// Takes the first whole message off what has come.
+/// Removes the first complete gRPC message from the buffer and decodes it.
 fn take_message<M: Message + Default>(pending: &mut Vec<u8>) -> Option<M> {
     let length = pending.get(1..5)?.try_into().map(u32::from_be_bytes).ok()? as usize;
     let message = M::decode(pending.get(5..5 + length)?).expect("etcd sends what it says");
@@ -212,14 +212,14 @@ fn take_message<M: Message + Default>(pending: &mut Vec<u8>) -> Option<M> {
     Some(message)
 }
 
-/// Ports that nobody listens on. etcd has to know those of all members before it starts.
+/// Returns unused ports. etcd needs the ports of all members before it starts.
 fn free_ports(count: usize) -> Vec<u16> {
     let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
     let port = |listener: io::Result<TcpListener>| listener.and_then(|l| l.local_addr());
     listeners.into_iter().map(|listener| port(listener).expect("a port is free").port()).collect()
 }
 
-// The messages of etcd's interface, with the fields that are needed here.
+// etcd's protobuf messages, reduced to the fields used here.
 
 #[derive(Clone, PartialEq, Message)]
 struct Put {
@@ -251,14 +251,14 @@ struct Transaction {
 struct Range {
     #[prost(bytes = "vec", tag = "1")]
     key: Vec<u8>,
-    /// Whether the member that is asked answers by itself (`serializable`).
+    /// etcd's `serializable` flag: the member answers from its local state.
     #[prost(bool, tag = "7")]
     local: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
 struct Header {
-    /// The member that answers.
+    /// The ID of the responding member.
     #[prost(uint64, tag = "2")]
     member: u64,
     /// How many transactions the member has applied.

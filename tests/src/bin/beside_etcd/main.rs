@@ -1,9 +1,9 @@
-//! peerage beside etcd: the same writes to both, in turn, in one run, with the same client.
+//! Benchmarks peerage against etcd, alternating the same writes between them with the same client.
 //!
-//! `cargo run --profile dist --features bench --bin beside_etcd -- [--nodes 3,10] [--rows one,sustained]
-//! [--runs 5]`. It needs Debian's package `etcd-server`, or another etcd 3 in `PATH`. Each side is asked
-//! in the way that is its own: peerage in JSON over its socket, etcd by gRPC. etcd runs with its
-//! defaults, without TLS.
+//! `cargo run --profile dist --features bench --bin beside_etcd -- [--nodes 3,10] [--rows
+//! one,sustained] [--runs 5]`. Requires Debian's `etcd-server` package, or another etcd 3 in
+//! `PATH`. Each system is accessed through its native API: peerage with JSON over its socket, etcd
+//! with gRPC. etcd runs with default settings, without TLS.
 
 mod connection;
 mod etcd;
@@ -28,16 +28,16 @@ use peerage::Peerage;
 /// The groups of rows, in the order in which they are measured.
 const ROWS: [&str; 3] = ["one", "sustained", "many"];
 
-/// Measures peerage beside etcd.
+/// Benchmark peerage against etcd.
 #[derive(Debug, Parser)]
 struct Plan {
-    /// The sizes, in nodes, at least three
+    /// Cluster sizes to measure, at least three nodes each
     #[arg(long, value_delimiter = ',', default_value = "3,10", value_parser = at_least(3))]
     nodes: Vec<usize>,
-    /// The groups of rows
+    /// Groups of rows to measure
     #[arg(long, value_delimiter = ',', default_values = ROWS, value_parser = ROWS)]
     rows: Vec<String>,
-    /// How often each is measured
+    /// Number of runs for each measurement
     #[arg(long, default_value = "5", value_parser = at_least(1))]
     runs: usize,
 }
@@ -68,8 +68,8 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Measures all rows of the plan. Each group finds a Data Center that holds nothing. The sides take turns
-/// after each run, since the speed of a shared machine changes from one minute to the next.
+/// Measures all selected rows, each group on an empty cluster. The systems alternate after each
+/// run, because the speed of a shared machine varies from minute to minute.
 async fn measure(nodes: usize, plan: &Plan) -> [Figures; 2] {
     let [mut ours, mut theirs] =
         [OURS, "etcd"].map(|side| Figures::new(format!("{side} at {nodes}")));

@@ -1,4 +1,4 @@
-//! Ten thousand documents: written at once, missed, and held.
+//! Measures bulk import, startup and catch-up with 10,000 documents.
 
 use std::time::Instant;
 
@@ -8,23 +8,23 @@ use tokio::task::JoinSet;
 
 use crate::side::{Client, Side, state, until_same, until_same_but, wait};
 
-/// How many documents there are, and how large each is, in bytes.
+/// Number of documents, each of `DOCUMENT_BYTES` bytes.
 const DOCUMENTS: usize = 10_000;
 const DOCUMENT_BYTES: usize = 1000;
 
-/// How many documents one request has: as many as etcd takes (`--max-txn-ops`).
+/// Documents per request: etcd's limit (`--max-txn-ops`).
 const AT_ONCE: usize = 128;
 
-/// How many connections import at the same time, spread over the nodes.
+/// Number of concurrent import connections, spread over the nodes.
 const IMPORTERS: usize = 16;
 
-/// The documents of a run, which differ from those of the run before.
+/// Returns the documents for a run. Their values differ between runs.
 fn documents(run: usize) -> Vec<(String, String)> {
     let text = format!("{run}{}", "x".repeat(DOCUMENT_BYTES - 1));
     (0..DOCUMENTS).map(|i| (format!("bench/{i}"), text.clone())).collect()
 }
 
-/// Writes the documents in parts, through all nodes but one that does not run.
+/// Writes the documents in batches through all nodes except `away`, which is stopped.
 async fn import(side: &impl Side, away: Option<usize>, documents: Vec<(String, String)>) {
     let mut shares = vec![Vec::new(); IMPORTERS];
     for (number, document) in documents.into_iter().enumerate() {
@@ -43,7 +43,7 @@ async fn import(side: &impl Side, away: Option<usize>, documents: Vec<(String, S
     importers.join_all().await;
 }
 
-/// Writes the documents in one request, all or none. Only peerage can do that.
+/// Measures an import as one atomic request, which only peerage supports.
 pub(crate) async fn at_once(side: impl Side, figures: &mut Figures) {
     let (all, mut client) = (documents(0), side.client(0).await.expect("it answers"));
     let started = Instant::now();
@@ -52,7 +52,7 @@ pub(crate) async fn at_once(side: impl Side, figures: &mut Figures) {
     figures.add("import of the same as one commit, until all hold them", Unit::PerSecond, rate);
 }
 
-/// Writes the documents, lets a node miss them, and starts it with them.
+/// Measures a batched import, a restart with the data, and catching up on missed writes.
 pub(crate) async fn many(mut side: impl Side, figures: &mut Figures) {
     let first = documents(0);
     let started = Instant::now();

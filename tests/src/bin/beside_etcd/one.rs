@@ -1,4 +1,4 @@
-//! One write at a time: how soon it is acknowledged, and how soon all nodes show it.
+//! Measures single-write latency: until acknowledged, and until visible on all nodes.
 
 use std::time::{Duration, Instant};
 
@@ -10,27 +10,27 @@ use tokio::time::{sleep, timeout};
 
 use crate::side::{Client, Side};
 
-/// How many writes are measured.
+/// Number of measured writes.
 const WRITES: u64 = 300;
 
-/// How many come first and are not measured.
+/// Number of unmeasured warm-up writes.
 const FIRST: u64 = 20;
 
-/// The pause between writes, so that each is alone.
+/// Interval between writes, so that they do not overlap.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// How long one write may take to be everywhere.
+/// Timeout for one write to reach all nodes.
 const BOUND: Duration = Duration::from_secs(30);
 
 /// The key of all these writes.
 const KEY: &str = "bench/one";
 
-/// A value of 256 bytes that holds a number.
+/// Returns `number` padded to 256 bytes.
 fn value(number: u64) -> String {
     format!("{number:0256}")
 }
 
-/// Writes on one node after the other.
+/// Times writes on each node in turn.
 pub(crate) async fn one(side: &impl Side, figures: &mut Figures) {
     let (told, mut seen) = mpsc::unbounded_channel();
     let mut watches = JoinSet::new();
@@ -43,7 +43,7 @@ pub(crate) async fn one(side: &impl Side, figures: &mut Figures) {
             while let Some(numbers) = watch.next().await {
                 let now = Instant::now();
                 for number in numbers {
-                    // The other end is gone once all is measured.
+                    // The receiver is dropped when the measurement ends.
                     let _ = told.send((number, now));
                 }
             }

@@ -1,4 +1,4 @@
-//! The side of peerage: agents as in every test.
+//! The peerage side of the comparison, with the same agents as in the tests.
 
 use std::io;
 
@@ -17,11 +17,11 @@ use crate::side::{Client, Side};
 /// The field that holds a value.
 const FIELD: &str = "text";
 
-/// A Data Center of peerage.
+/// A peerage cluster.
 pub(crate) struct Peerage(Fleet);
 
 impl Peerage {
-    /// Founds one with so many nodes.
+    /// Creates a cluster of `nodes` nodes.
     pub(crate) fn found(nodes: usize) -> Self {
         Self(Fleet::found(nodes))
     }
@@ -55,7 +55,7 @@ impl Side for Peerage {
     }
 }
 
-/// A connection with an agent.
+/// An API client of one agent.
 pub(crate) struct Asked(Connection);
 
 impl Asked {
@@ -118,7 +118,7 @@ fn request(method: Method, path: &str, body: Vec<u8>) -> Request<Full<Bytes>> {
     request.body(Full::from(body)).expect("it is a request")
 }
 
-/// The number in the next event.
+/// Parses the next watch event into the number written.
 fn take(pending: &mut Vec<u8>) -> Option<Vec<u64>> {
     let event = take_event(pending)?;
     let number = event.data["set"][FIELD].as_str().and_then(|text| text.parse().ok());

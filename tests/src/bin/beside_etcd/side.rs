@@ -1,4 +1,4 @@
-//! What both sides of the comparison can be asked to do.
+//! The interface that both compared systems implement.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -7,63 +7,64 @@ use tokio::time::sleep;
 
 use crate::connection::Watch;
 
-/// How long a measured state may take before the bench gives up.
+/// Timeout for reaching a measured state.
 const GIVE_UP: Duration = Duration::from_secs(120);
 
-/// The pause between two looks at a state. Looking takes time of the same processors.
+/// Interval between polls. Polling competes with the nodes for CPU.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Nodes that hold the same, each a process with a disk. They are told by their index.
+/// A replicated store under test. Each node is a process with a disk, identified by index.
 pub(crate) trait Side {
-    /// What one speaks with a node through.
+    /// The client for one node.
     type Client: Client + 'static;
 
-    /// How many nodes there are.
+    /// Returns the number of nodes.
     fn nodes(&self) -> usize;
 
     /// Connects with a node.
     async fn client(&self, node: usize) -> io::Result<Self::Client>;
 
-    /// A node whose end does not hold up the others.
+    /// Returns a node that can be killed without stalling the others.
     async fn victim(&self) -> usize;
 
     /// Kills a node.
     fn kill(&mut self, node: usize);
 
-    /// Starts a node again, with what it has on disk, and does not wait until it answers.
+    /// Restarts a node with its data, without waiting for it to respond.
     fn start(&mut self, node: usize);
 
-    /// The process of a node.
+    /// Returns the process ID of a node.
     fn pid(&self, node: usize) -> u32;
 }
 
-/// A connection with one node, for one question after the other.
+/// A connection to one node, for sequential requests.
 pub(crate) trait Client {
     /// Writes a value; returns once it is acknowledged.
     async fn write(&mut self, key: &str, value: &str);
 
-    /// Writes all of this or nothing, a key and a value each.
+    /// Writes all key-value pairs atomically.
     async fn write_many(&mut self, documents: Vec<(String, String)>);
 
-    /// As [`Client::write`], acknowledged by all nodes. Returns whether the side can do that.
+    /// Like [`Client::write`], but waits for all nodes to acknowledge. Returns false if
+    /// unsupported.
     async fn write_on_all(&mut self, key: &str, value: &str) -> bool;
 
-    /// What tells whether two nodes hold the same.
+    /// Returns a fingerprint that is equal on nodes with the same data.
     async fn state(&mut self) -> io::Result<String>;
 
-    /// Tells each value that is written under this key from now on, as this node comes to hold it.
+    /// Streams the values written under `key` from now on, as this node applies them.
     async fn watch(self, key: &str) -> Watch;
 }
 
-/// What a node holds; `None` where it does not answer.
+/// Returns the fingerprint of a node's data, or `None` if the node does not respond.
 pub(crate) async fn state(side: &impl Side, node: usize) -> Option<String> {
     side.client(node).await.ok()?.state().await.ok()
 }
 
-/// How long it takes, from `started` on, until all nodes but one that does not run hold the same.
+/// Returns the time from `started` until all nodes except `away` have converged.
 ///
 /// # Panics
-/// When it takes too long to be measured.
+/// On timeout.
 pub(crate) async fn until_same_but(
     side: &impl Side,
     away: Option<usize>,
@@ -91,7 +92,7 @@ pub(crate) async fn until_same_but(
     }
 }
 
-/// How long it takes, from `started` on, until all nodes hold the same.
+/// Returns the time from `started` until all nodes have converged.
 ///
 /// # Panics
 /// As [`until_same_but`].
@@ -99,10 +100,10 @@ pub(crate) async fn until_same(side: &impl Side, started: Instant) -> Duration {
     until_same_but(side, None, started).await
 }
 
-/// Waits until the next look.
+/// Sleeps until the next poll.
 ///
 /// # Panics
-/// When the state that began to be waited for at `started` takes too long.
+/// If the timeout has elapsed since `started`.
 pub(crate) async fn wait(started: Instant) {
     assert!(started.elapsed() < GIVE_UP, "the nodes never got there");
     sleep(PAUSE).await;

@@ -1,4 +1,4 @@
-//! How many writes a second there can be.
+//! Measures sustained write throughput.
 
 use std::time::{Duration, Instant};
 
@@ -7,16 +7,16 @@ use tokio::task::JoinSet;
 
 use crate::side::{Client, Side, until_same};
 
-/// How many connections write at the same time, spread over the nodes.
+/// Numbers of concurrent connections to measure, spread over the nodes.
 pub(crate) const CONNECTIONS: [usize; 2] = [16, 192];
 
-/// For how long they write.
+/// Duration of a run.
 const LASTS: Duration = Duration::from_secs(4);
 
-/// How many keys each connection takes in turn.
+/// Number of keys that each connection cycles through.
 const KEYS: u64 = 64;
 
-/// Writes as fast as the nodes take it, and counts the time until all hold the same.
+/// Measures write throughput, including the time to converge.
 pub(crate) async fn sustained(
     side: &impl Side,
     connections: usize,

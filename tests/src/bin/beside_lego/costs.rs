@@ -1,4 +1,4 @@
-//! What certificates cost three nodes: on the mesh when they are renewed, and while nothing happens.
+//! Measures what certificates cost three nodes: mesh traffic per renewal, and idle CPU and memory.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -13,13 +13,13 @@ const NODES: usize = 3;
 
 const VALIDITY_SECONDS: u64 = 90 * 24 * 3600;
 
-/// How many certificates are added before the bench waits for them.
+/// Number of certificates added before waiting for them to be issued.
 const BATCH: usize = 50;
 
-/// How long the last receipts of a renewal may take.
+/// Time allowed for the last acknowledgements of a renewal.
 const AFTERMATH: Duration = Duration::from_secs(2);
 
-/// The bytes that all nodes send for one renewal, without those that they send in that time anyway.
+/// Measures the bytes that all nodes send for one renewal, minus the idle traffic.
 pub(crate) fn mesh(runs: usize, idle: Duration) -> Option<Vec<Row>> {
     let site = site()?;
     let sent = || -> f64 {
@@ -47,7 +47,7 @@ pub(crate) fn mesh(runs: usize, idle: Duration) -> Option<Vec<Row>> {
     Some(rows.into())
 }
 
-/// CPU and memory of each agent, without certificates and after it has ordered so many shared ones.
+/// Measures each agent's CPU and memory, without certificates and with `certificates` shared ones.
 pub(crate) fn idle(certificates: usize, window: Duration) -> Option<Vec<Row>> {
     let site = site()?;
     let without = at_rest(&site, 0, window);

@@ -1,7 +1,8 @@
-//! peerage beside lego and certbot on the same pebble, and what certificates cost a fleet.
+//! Benchmarks peerage against lego and certbot on the same pebble, and measures what certificates
+//! cost a cluster.
 //!
 //! `cargo run --profile dist --features bench --bin beside_lego -- [--rows order,mesh,idle,outage]
-//! [--runs 9]`. It needs root, and Debian's packages `pebble`, `lego` and `certbot`.
+//! [--runs 9]`. Requires root and Debian's packages `pebble`, `lego` and `certbot`.
 
 mod costs;
 mod order;
@@ -18,19 +19,19 @@ use peerage_tests::figures::with_spread;
 /// The groups of rows.
 const ROWS: [&str; 4] = ["order", "mesh", "idle", "outage"];
 
-/// Measures peerage beside lego and certbot.
+/// Benchmark peerage against lego and certbot.
 #[derive(Debug, Parser)]
 struct Plan {
-    /// The groups of rows
+    /// Groups of rows to measure
     #[arg(long, value_delimiter = ',', default_values = ROWS, value_parser = ROWS)]
     rows: Vec<String>,
-    /// How often an order and a renewal are measured
+    /// Number of orders and renewals to measure
     #[arg(long, default_value = "9", value_parser = at_least(1))]
     runs: usize,
-    /// How many certificates the idle fleet holds
+    /// Number of certificates in the idle cluster
     #[arg(long, default_value = "1000", value_parser = at_least(1))]
     certificates: usize,
-    /// For how long an idle fleet is measured
+    /// Duration of the idle measurement, in seconds
     #[arg(long, default_value = "60", value_parser = at_least(1))]
     idle_seconds: usize,
 }
@@ -59,7 +60,7 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// What was measured of one thing.
+/// The samples of one measurement.
 struct Row {
     name: String,
     unit: &'static str,

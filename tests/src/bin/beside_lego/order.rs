@@ -1,7 +1,9 @@
-//! The time from the command to the files: one new name, http-01 on port 80, a P-256 key.
+//! Measures the time from the command to the certificate files: one new name, HTTP-01 on port 80, a
+//! P-256 key.
 //!
-//! All three ask pebble directly, with their defaults. So only peerage makes a pre-flight, and only its agent runs
-//! already. The first order of each does not count, since lego and certbot register with it.
+//! All three clients talk to pebble directly, with default settings. Only peerage runs a pre-flight
+//! check, and only its agent is already running. Each client's first order is excluded, because
+//! lego and certbot register an account during it.
 
 use std::process::Command;
 use std::time::Instant;
@@ -12,12 +14,13 @@ use peerage_tests::require_programs;
 
 use crate::Row;
 
-/// The command that orders from this directory for this name.
+/// Builds the command that orders a certificate, given the directory URL and the name.
 type Client = fn(&Site, &str, &str) -> Command;
 
 const CLIENTS: [(&str, Client); 3] = [("peerage", peerage), ("lego", lego), ("certbot", certbot)];
 
-/// The clients take turns, since the speed of a shared machine changes from one minute to the next.
+/// Times orders. The clients alternate, because the speed of a shared machine varies from minute to
+/// minute.
 pub(crate) fn times(runs: usize) -> Option<Vec<Row>> {
     require_programs(&["lego", "certbot"]);
     let site = Site::of(3)?;

@@ -1,7 +1,8 @@
-//! For how long a CA may be down before a certificate expires. This is computed from the rules, not measured.
+//! Computes how long a CA may be down before a certificate expires. Derived from the renewal logic,
+//! not measured.
 //!
-//! The outage begins at the worst moment, just before the renewal. It is survived if it ends before the last attempt
-//! that is made while the certificate is valid.
+//! The outage begins at the worst moment, just before renewal. It is survived if it ends before the
+//! last attempt within the certificate's validity.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ const LIFETIMES: [(&str, u64); 4] =
 /// The default of the setting `retry`.
 const RETRY_SECONDS: u64 = 60;
 
-/// How many certificates are played, since the moment of renewal depends on the serial number.
+/// Number of simulated certificates. The renewal time depends on the serial number.
 const SERIALS: u32 = 1000;
 
 pub(crate) fn survived() -> Vec<Row> {

@@ -1,4 +1,4 @@
-//! How soon all agents know that one of them is gone.
+//! Measures how soon all agents detect that one has left or failed.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,12 +9,11 @@ use peerage_tests::fleet::rest;
 use crate::side::{Side, all_present, others, until_present, victims};
 use peerage_tests::comparison::{Figures, Unit};
 
-/// For how long a cable stays out. Where members are many, a Serf that is cut off doubts itself
-/// more and more and comes to its last verdict only after minutes, so the bench does not wait for
-/// that.
+/// Duration of a link cut. In a large cluster an isolated Serf agent keeps lengthening its timeouts
+/// and needs minutes to declare the last member failed, so the benchmark does not wait for that.
 const CABLE_OUT: Duration = Duration::from_secs(30);
 
-/// Measures the goodbye of one agent, in every run another one's.
+/// Measures a graceful leave, of a different agent in each run.
 pub(crate) fn goodbye(side: &mut impl Side, runs: usize, figures: &mut Figures) {
     let hosts = side.hosts();
     let mut measured = Vec::new();
@@ -30,7 +29,7 @@ pub(crate) fn goodbye(side: &mut impl Side, runs: usize, figures: &mut Figures) 
     figures.add("a goodbye, until all others know", Unit::Seconds, measured);
 }
 
-/// Measures the death of one agent among agents at rest, in every run another one's.
+/// Measures detection of a killed agent in an idle cluster, a different one in each run.
 pub(crate) fn kill(side: &mut impl Side, runs: usize, figures: &mut Figures) {
     let hosts = side.hosts();
     let mut measured = Vec::new();
@@ -46,7 +45,7 @@ pub(crate) fn kill(side: &mut impl Side, runs: usize, figures: &mut Figures) {
     figures.add("kill -9 at rest, until all survivors say down", Unit::Seconds, measured);
 }
 
-/// Measures the cut of one host's cable and its return, in every run another host's.
+/// Measures detection of a cut link and recovery after it, on a different host in each run.
 pub(crate) fn cable(side: &mut impl Side, lab: &Lab, runs: usize, figures: &mut Figures) {
     let hosts = side.hosts();
     let (mut down, mut back) = (Vec::new(), Vec::new());

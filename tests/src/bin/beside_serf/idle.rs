@@ -1,4 +1,4 @@
-//! What an idle agent costs.
+//! Measures the resource use of an idle agent.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -8,13 +8,13 @@ use peerage_tests::process::{cpu_seconds, network_bytes, network_packets, own_by
 use crate::side::{Side, all_present};
 use peerage_tests::comparison::{Figures, Unit};
 
-/// How long a fleet is left alone before it counts as idle.
+/// Time before a fleet counts as idle.
 const SETTLE: Duration = Duration::from_secs(30);
 
-/// How long one run measures: each agent exchanges its vitals once in this time.
+/// Duration of one run. Each agent exchanges node metadata once in this time.
 const WINDOW: Duration = Duration::from_secs(30);
 
-/// Leaves the fleet alone and reads the kernel's meters before and after.
+/// Samples the kernel's counters before and after a period without activity.
 pub(crate) fn idle(side: &mut impl Side, runs: usize, figures: &mut Figures) {
     all_present(side);
     thread::sleep(SETTLE);
@@ -27,8 +27,7 @@ pub(crate) fn idle(side: &mut impl Side, runs: usize, figures: &mut Figures) {
         let packets_before = read(network_packets);
         let started = Instant::now();
         thread::sleep(WINDOW);
-        // The figures are of all agents together: one tick of the kernel's clock is coarse for a
-        // single one.
+        // Sum over all agents, because kernel ticks are too coarse for a single one.
         let per_agent = started.elapsed().as_secs_f64() * pids.len() as f64;
         cpu.push((read(cpu_seconds) - cpu_before) / per_agent * 100.0);
         traffic.push((read(network_bytes) - traffic_before) / per_agent);

@@ -1,4 +1,4 @@
-//! How often a live agent is called down.
+//! Measures false positives: how often a live agent is declared down.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,19 +11,19 @@ use rustix::process::Signal;
 use crate::side::{Side, all_present, victims};
 use peerage_tests::comparison::{Figures, Unit};
 
-/// For how long a process is held still.
+/// Time for which a process is stopped.
 const FREEZE: Duration = Duration::from_secs(1);
 
-/// How many processes are held still, one after the other.
+/// Number of processes to stop, one at a time.
 const FREEZES: usize = 5;
 
-/// How long a verdict may still be on its way when its cause is over.
+/// Time to wait for late down reports after a process resumes.
 const AFTERMATH: Duration = Duration::from_secs(5);
 
-/// How often verdicts are read: agents keep a bounded number.
+/// Interval between reads of the down reports, since agents keep only a limited number.
 const READ_EVERY: Duration = Duration::from_secs(5);
 
-/// Holds some agents still, one after the other.
+/// Counts false downs while agents are briefly stopped, one at a time.
 pub(crate) fn freeze(side: &mut impl Side, figures: &mut Figures) {
     all_present(side);
     let before = side.downs();
@@ -39,7 +39,7 @@ pub(crate) fn freeze(side: &mut impl Side, figures: &mut Figures) {
     figures.add(&row, Unit::Times, vec![downs as f64]);
 }
 
-/// Loses a share of all packets for a while.
+/// Counts false downs while `percent` of all packets are dropped.
 pub(crate) fn loss(
     side: &mut impl Side,
     lab: &mut Lab,

@@ -1,10 +1,9 @@
-//! peerage beside HashiCorp Serf: the same questions to both, in turn, in one run, on the same
-//! hosts in network namespaces.
+//! Benchmarks peerage against HashiCorp Serf, in turn, on the same layout of network namespaces.
 //!
-//! `cargo run --profile dist --features bench --bin beside_serf -- [--nodes 10,32,64] [--rows join,idle]
-//! [--runs 5] [--loss-seconds 300]`. It needs root and Debian's packages `serf`, `nftables` and
-//! `iproute2`. Serf runs with its defaults, its lan profile among them. Both sides are asked in the
-//! same way: over a connection that stays open, how many members they believe to be there.
+//! `cargo run --profile dist --features bench --bin beside_serf -- [--nodes 10,32,64] [--rows
+//! join,idle] [--runs 5] [--loss-seconds 300]`. Requires root and Debian's packages `serf`,
+//! `nftables` and `iproute2`. Serf runs with default settings, including its lan profile. Both
+//! systems are polled the same way: for their number of live members, over a persistent connection.
 
 mod detection;
 mod idle;
@@ -33,19 +32,19 @@ use side::Side;
 /// The groups of rows, in the order in which they are measured.
 const ROWS: [&str; 8] = ["join", "cold", "message", "idle", "goodbye", "kill", "cable", "loss"];
 
-/// Measures peerage beside HashiCorp Serf.
+/// Benchmark peerage against HashiCorp Serf.
 #[derive(Debug, Parser)]
 struct Plan {
-    /// The sizes, in nodes, at least three
+    /// Cluster sizes to measure, at least three nodes each
     #[arg(long, value_delimiter = ',', default_value = "10,32,64", value_parser = at_least(3))]
     nodes: Vec<usize>,
-    /// The groups of rows
+    /// Groups of rows to measure
     #[arg(long, value_delimiter = ',', default_values = ROWS, value_parser = ROWS)]
     rows: Vec<String>,
-    /// How often each is measured
+    /// Number of runs for each measurement
     #[arg(long, default_value = "5", value_parser = at_least(1))]
     runs: usize,
-    /// How long packets are lost
+    /// Duration of each packet-loss test, in seconds
     #[arg(long, default_value = "300")]
     loss_seconds: u64,
 }
@@ -62,7 +61,7 @@ fn main() -> ExitCode {
     let mut comparison = Comparison::with("Serf");
     for &nodes in &plan.nodes {
         for which in ["peerage", "Serf"] {
-            // Each side finds networks that nobody has used.
+            // Each system gets fresh networks.
             let layout = Layout::of(nodes).families(Families::V4);
             let mut lab = match Lab::build(layout) {
                 Ok(lab) => lab,
@@ -87,7 +86,7 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Measures all rows of the plan on one side, at one size.
+/// Measures all selected rows for one system at one cluster size.
 fn measure(side: &mut impl Side, lab: &mut Lab, plan: &Plan) -> Figures {
     let wants = |row: &str| plan.rows.iter().any(|wanted| wanted == row);
     let mut figures = Figures::new(format!("{} at {}", side.name(), lab.hosts()));

@@ -1,4 +1,4 @@
-//! How soon agents find each other.
+//! Measures how soon agents discover each other after a join or a cold start.
 
 use std::time::Instant;
 
@@ -28,7 +28,7 @@ pub(crate) fn form(side: &mut impl Side, runs: usize, figures: &mut Figures) {
     }
 }
 
-/// Kills all and starts all, in every run.
+/// Kills and restarts all agents in every run.
 pub(crate) fn cold_start(side: &mut impl Side, runs: usize, figures: &mut Figures) {
     let hosts = side.hosts();
     let mut measured = Vec::new();

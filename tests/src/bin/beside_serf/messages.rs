@@ -1,4 +1,4 @@
-//! How soon a message of one agent has reached all.
+//! Measures broadcast latency.
 
 use std::sync::mpsc;
 use std::thread;
@@ -9,13 +9,13 @@ use peerage_tests::figures::quantile;
 use crate::side::{Side, all_present};
 use peerage_tests::comparison::{Figures, Unit};
 
-/// How many messages are sent, one after the other, each from another host.
+/// Number of messages, sent sequentially from rotating hosts.
 const MESSAGES: u64 = 100;
 
-/// The size of what a message carries, in bytes.
+/// Payload size, in bytes.
 pub(crate) const MESSAGE_BYTES: usize = 256;
 
-/// The pause between messages, so that each is alone.
+/// Interval between messages, so that they do not overlap.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// After this time a message that has not reached all counts as lost.
@@ -25,8 +25,7 @@ const LOST_AFTER: Duration = Duration::from_secs(10);
 /// else all later messages would be lost as well.
 const SILENT_AFTER: Duration = Duration::from_secs(3 * LOST_AFTER.as_secs());
 
-/// Sends messages, and takes the time from before a message is sent until the last agent has told
-/// its reader of it.
+/// Measures the time from just before sending a message until the last agent has delivered it.
 pub(crate) fn to_all(side: &mut impl Side, figures: &mut Figures) {
     all_present(side);
     let hosts = side.hosts();
@@ -38,7 +37,7 @@ pub(crate) fn to_all(side: &mut impl Side, figures: &mut Figures) {
             let told = told.clone();
             scope.spawn(move || {
                 while let Some(number) = inbox.next(SILENT_AFTER) {
-                    // The other end is gone once all is measured.
+                    // The receiver is dropped when the measurement ends.
                     if told.send((number, Instant::now())).is_err() || number + 1 == MESSAGES {
                         return;
                     }
@@ -63,7 +62,7 @@ pub(crate) fn to_all(side: &mut impl Side, figures: &mut Figures) {
     figures.add(&row, Unit::Times, vec![f64::from(lost)]);
 }
 
-/// When the last of so many hosts got this message; `None` when a host did not get it in time.
+/// Returns when the last host received message `number`, or `None` if any host missed the deadline.
 fn last_arrival(
     seen: &mpsc::Receiver<(u64, Instant)>,
     number: u64,

@@ -1,5 +1,5 @@
-//! The side of peerage: agents as in every test; a message is a write, which each agent tells those
-//! who watch the settings.
+//! The peerage side of the comparison. A broadcast message is a settings write, received through a
+//! watch.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use crate::side::{Inbox, Side};
 pub(crate) struct Peerage {
     networks: Vec<Arc<Namespace>>,
     agents: Vec<Agent>,
-    /// Connections for questions, by host; none where there was no answer.
+    /// API connections by host; `None` after a failed request.
     connections: Vec<Option<Connection>>,
-    /// How many agents have been made, so that each has a name of its own.
+    /// Number of agents created so far, used for unique names.
     made: usize,
-    /// The token by which agents join.
+    /// The join token.
     token: String,
-    /// What agents say of each other, from the first question after the last start of one.
+    /// Member state changes, collected from the first query after the latest agent start.
     verdicts: Option<Verdicts>,
 }
 
@@ -39,7 +39,7 @@ impl Peerage {
         }
     }
 
-    /// Asks over the connection that stands, or over a new one.
+    /// Sends a request, reusing the host's connection if it is open.
     fn ask(
         &mut self,
         host: usize,
@@ -133,7 +133,7 @@ impl Side for Peerage {
     }
 }
 
-/// The writes as an agent tells them.
+/// A stream of an agent's watch events.
 struct Watch(Events);
 
 impl Inbox for Watch {

@@ -1,4 +1,5 @@
-//! What is needed of Serf's RPC protocol: MessagePack over TCP, each request a header and a body.
+//! A minimal client for Serf's RPC protocol: MessagePack over TCP, with a header and a body per
+//! request.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Write};
@@ -10,13 +11,13 @@ use rmp_serde::decode::{Error, ReadReader};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
-/// Where an agent answers on its host.
+/// The RPC address of an agent on its host.
 pub(crate) const ADDRESS: ([u8; 4], u16) = ([127, 0, 0, 1], 7373);
 
 /// The version of the protocol.
 const VERSION: u32 = 1;
 
-/// How long an answer may take.
+/// Timeout for a response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A connection with an agent of Serf.
@@ -96,7 +97,7 @@ impl Rpc {
         self.read::<IgnoredAny>().map(drop)
     }
 
-    /// How many members are neither failed nor gone.
+    /// Returns the number of members that have neither failed nor left.
     pub(crate) fn present(&mut self) -> io::Result<usize> {
         self.request("stats")?;
         self.answered()?;
@@ -108,23 +109,23 @@ impl Rpc {
         present.ok_or_else(|| malformed("statistics without the members"))
     }
 
-    /// Sends an event to all agents, at once and not merged with others.
+    /// Broadcasts a user event immediately, without coalescing.
     pub(crate) fn send(&mut self, name: &str, payload: &str) -> io::Result<()> {
         self.tell("event", &UserEvent { name, payload, coalesce: false })
     }
 
-    /// Leaves the others for good, and ends the agent.
+    /// Leaves the cluster and shuts the agent down.
     pub(crate) fn leave(&mut self) -> io::Result<()> {
         self.request("leave")?;
         self.answered()
     }
 
-    /// Asks the agent to tell the events that users send.
+    /// Subscribes to user events.
     pub(crate) fn follow_events(&mut self) -> io::Result<()> {
         self.tell("stream", &Stream { r#type: "user" })
     }
 
-    /// The name of the next event, once they are followed.
+    /// Returns the name of the next event of the subscription.
     pub(crate) fn next_event(&mut self, bound: Duration) -> io::Result<String> {
         self.requests.set_read_timeout(Some(bound))?;
         self.answered()?;
@@ -147,7 +148,7 @@ impl Rpc {
         self.requests.write_all(&bytes)
     }
 
-    /// Reads the header of an answer.
+    /// Reads a response header and returns its error, if any.
     fn answered(&mut self) -> io::Result<()> {
         let Answer { error } = self.read()?;
         if error.is_empty() { Ok(()) } else { Err(io::Error::other(error)) }

@@ -1,5 +1,5 @@
-//! The side of Serf: its agent with its defaults, the lan profile among them, and a snapshot file,
-//! so that an agent that starts again knows the others; a message is a user event.
+//! The Serf side of the comparison. Agents use the defaults, including the lan profile, and a
+//! snapshot file so that they rejoin after a restart. A broadcast message is a user event.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,13 +21,13 @@ use crate::messages::MESSAGE_BYTES;
 use crate::rpc::Rpc;
 use crate::side::{Inbox, Side};
 
-/// How long an agent that leaves may take: it waits until its goodbye has gone round.
+/// Timeout for leaving. Serf waits for its leave message to propagate.
 const LEAVE_BOUND: Duration = Duration::from_secs(30);
 
-/// What an agent logs whenever it believes that another one failed.
+/// The text that an agent logs when it declares a member failed.
 const FAILED: &str = "EventMemberFailed: ";
 
-/// What an event's name begins with; its number follows.
+/// Prefix of an event name, followed by the message number.
 const EVENT: &str = "message-";
 
 /// Agents of Serf on the hosts of a lab.
@@ -47,7 +47,7 @@ struct Host {
     rpc: Option<Rpc>,
 }
 
-/// What `serf version` says first.
+/// Returns the first line of `serf version`.
 pub(crate) fn version() -> io::Result<String> {
     let output = Command::new("serf").arg("version").output()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -71,7 +71,7 @@ impl Serf {
         }
     }
 
-    /// Starts the agent of a host, which joins one of these if it can, and keeps trying.
+    /// Starts the agent on `host`, which keeps trying to join one of `known`.
     fn spawn(&mut self, host: usize, known: &[usize]) {
         let known = known.iter().map(|&other| format!("-retry-join={}", self.hosts[other].address));
         let known: Vec<_> = known.collect();
@@ -98,7 +98,7 @@ impl Serf {
         self.folder.path().join(format!("{}.log", self.hosts[host].name))
     }
 
-    /// Waits until the agent of a host answers.
+    /// Returns the RPC connection to a host's agent, waiting until it accepts one.
     fn rpc(&mut self, host: usize) -> &mut Rpc {
         let Host { network, rpc, name, .. } = &mut self.hosts[host];
         rpc.get_or_insert_with(|| {
@@ -148,7 +148,7 @@ impl Side for Serf {
     }
 
     fn stop(&mut self, host: usize) {
-        // Serf takes this signal as the request to leave in good order.
+        // SIGINT makes Serf leave gracefully.
         signal(self.pid(host), Signal::INT);
     }
 
@@ -215,7 +215,7 @@ impl Drop for Serf {
     }
 }
 
-/// The user events as an agent tells them.
+/// A stream of an agent's user events.
 struct Stream(Rpc);
 
 impl Inbox for Stream {

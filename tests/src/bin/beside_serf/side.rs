@@ -1,74 +1,74 @@
-//! What both sides of the comparison can be asked to do.
+//! The interface that both compared systems implement.
 
 use std::time::{Duration, Instant};
 use std::{iter, thread};
 
-/// How long a measured state may take before the bench gives up.
+/// Timeout for reaching a measured state.
 const GIVE_UP: Duration = Duration::from_secs(300);
 
-/// The pause between two rounds of asking, per agent: asking all takes the same share of the
-/// machine's time at every size.
+/// Pause between polling rounds, per agent, so that polling takes the same share of the CPU at
+/// every cluster size.
 const PAUSE_PER_AGENT: Duration = Duration::from_micros(500);
 
-/// A fleet of agents of one kind, one on each host of a lab. Hosts are told by their index.
+/// A membership system under test, with one agent on each lab host. Hosts are identified by index.
 pub(crate) trait Side {
-    /// What it is called.
+    /// Returns the name of the system.
     fn name(&self) -> &'static str;
 
-    /// How many hosts there are.
+    /// Returns the number of hosts.
     fn hosts(&self) -> usize;
 
-    /// Puts an agent on a host in place of any that was there: a new node that runs, answers, and
-    /// knows of no other one. The first host's is the one to join.
+    /// Replaces the agent on `host` with a new standalone one and waits until it responds. The
+    /// agent on host 0 is the join target.
     fn fresh(&mut self, host: usize);
 
-    /// Lets the agent of a host join that of the first.
+    /// Makes the agent on `host` join the one on host 0.
     fn join(&mut self, host: usize);
 
-    /// Lets the agent of a host leave for good.
+    /// Makes the agent on `host` leave permanently.
     fn leave(&mut self, host: usize);
 
-    /// Starts an agent again, with what it had on disk, and does not wait until it answers.
+    /// Restarts an agent with its data, without waiting for it to respond.
     fn start(&mut self, host: usize);
 
-    /// Kills an agent without a word.
+    /// Kills an agent with SIGKILL.
     fn kill(&mut self, host: usize);
 
-    /// Tells an agent to stop in good order, and does not wait until it has.
+    /// Requests a graceful stop, without waiting.
     fn stop(&mut self, host: usize);
 
-    /// Waits until an agent that was told to stop has ended.
+    /// Waits for an agent to exit after a stop request.
     fn ended(&mut self, host: usize);
 
-    /// The process of a host.
+    /// Returns the process ID of a host's agent.
     fn pid(&self, host: usize) -> u32;
 
-    /// How many members an agent believes to be there, itself among them: all that it knows but
-    /// those it calls down, failed or left. `None` where it does not answer yet.
+    /// Returns the number of members that an agent considers live, including itself: all but those
+    /// that are down, failed or left. Returns `None` if it does not respond yet.
     fn present(&mut self, host: usize) -> Option<usize>;
 
-    /// How many times any agent has called another one down so far.
+    /// Returns the total number of times that any agent has declared another down.
     fn downs(&mut self) -> usize;
 
     /// Sends a message with this number and [`messages::MESSAGE_BYTES`](crate::messages) bytes
     /// from a host to all.
     fn send(&mut self, host: usize, number: u64);
 
-    /// What receives messages on a host.
+    /// Subscribes to the messages that arrive on a host.
     fn inbox(&mut self, host: usize) -> Box<dyn Inbox>;
 }
 
 /// Receives the messages that arrive on one host.
 pub(crate) trait Inbox: Send {
-    /// The number of the next message; `None` when none came within `bound`, which ends it.
+    /// Returns the number of the next message. Returns `None` on timeout, which ends the stream.
     fn next(&mut self, bound: Duration) -> Option<u64>;
 }
 
-/// How long it takes, from `started` on, until each of these hosts' agents counts so many members.
-/// Each is asked only until it does.
+/// Returns the time from `started` until each of `hosts` has counted `members` live members. A host
+/// is no longer polled once it has.
 ///
 /// # Panics
-/// When it takes too long to be measured.
+/// On timeout.
 pub(crate) fn until_present(
     side: &mut impl Side,
     hosts: impl IntoIterator<Item = usize>,
@@ -89,13 +89,13 @@ pub(crate) fn until_present(
     started.elapsed()
 }
 
-/// Waits until all agents count all.
+/// Waits until every agent sees all members as live.
 pub(crate) fn all_present(side: &mut impl Side) {
     let hosts = side.hosts();
     until_present(side, 0..hosts, hosts, Instant::now());
 }
 
-/// A host for each run, another one each time, never the first.
+/// Yields a different host for each run, never host 0.
 pub(crate) fn victims(hosts: usize, runs: usize) -> impl Iterator<Item = usize> {
     let mut next = 0;
     iter::from_fn(move || {

@@ -1,12 +1,10 @@
-//! The bench of large Data Centers: how long until all see all, what each node then costs, and how
-//! that grows.
+//! Benchmarks large clusters: convergence time, cost per node, and how both scale.
 //!
 //! `cargo run --profile dist --features bench --bin scale -- [--nodes 100,200,300] [--at-once 4]
-//! [--window 60]`
-//! measures agents as processes that share this machine. With [--simulated 10,32,100,300,1000] the
-//! cores run in this one process on a simulated network, and the table ends with the exponent by
-//! which each cost grows with the number of nodes. With [--years 10] twenty nodes live for as many
-//! years on a simulated network, and the table tells what stays on each of them.
+//! [--window 60]` measures agent processes that share this machine. With [--simulated
+//! 10,32,100,300,1000] the sans-IO cores run in this process on a simulated network, and the table
+//! ends with the growth exponent of each cost. With [--years 10] twenty nodes are simulated for
+//! that many years, and the table shows the state that accumulates on each.
 
 mod processes;
 mod simulated;
@@ -18,23 +16,23 @@ use std::time::Duration;
 use clap::Parser;
 use peerage_tests::arguments::at_least;
 
-/// Measures large Data Centers.
+/// Benchmark large clusters.
 #[derive(Debug, Parser)]
 #[command(arg_required_else_help = true)]
 struct Plan {
-    /// The sizes that are measured with processes, in nodes
+    /// Cluster sizes to measure with real processes
     #[arg(long, value_delimiter = ',', value_parser = at_least(2))]
     nodes: Vec<usize>,
-    /// The sizes that are measured on a simulated network
+    /// Cluster sizes to measure on a simulated network
     #[arg(long, value_delimiter = ',', value_parser = at_least(2))]
     simulated: Vec<usize>,
-    /// For how many simulated years twenty nodes live
+    /// Number of years to simulate with twenty nodes
     #[arg(long, default_value_t = 0)]
     years: usize,
-    /// How many processes join at the same time
+    /// Number of processes that join concurrently
     #[arg(long, default_value_t = 4, value_parser = at_least(1))]
     at_once: usize,
-    /// For how many seconds idle processes are watched
+    /// Duration of the idle measurement, in seconds
     #[arg(long, default_value_t = 60)]
     window: u64,
 }

@@ -1,5 +1,5 @@
-//! Agents as processes on this machine: N agents share its cores, so the cost of one agent is an
-//! upper bound, and what all N do at once is as hard as it gets.
+//! Measures real agent processes. They share this machine's cores, so the cost per agent is an
+//! upper bound and simultaneous work is a worst case.
 
 use std::fs;
 use std::sync::Mutex;
@@ -14,20 +14,19 @@ use peerage_tests::table::Table;
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
-/// How long a measured state may take before the bench gives up.
+/// Timeout for reaching a measured state.
 const GIVE_UP: Duration = Duration::from_secs(300);
 
-/// How often an agent tries to join: the seeds may have no time for it.
+/// Maximum number of join attempts, since the seeds may be overloaded.
 const JOIN_TRIES: usize = 10;
 
-/// How many agents are asked per second while the bench waits for all: asking costs them time that
-/// they need for what is measured.
+/// Rate limit for polling, which takes CPU time from the work being measured.
 const ASKED_PER_SECOND: u64 = 400;
 
-/// How many agents are killed.
+/// Number of agents to kill.
 const KILLS: usize = 5;
 
-/// How long a fleet is left alone before it counts as idle.
+/// Time before a fleet counts as idle.
 const SETTLE: Duration = Duration::from_secs(20);
 
 /// Measures fleets of these sizes. In each, `at_once` agents join at a time, and the fleet is idle
@@ -50,7 +49,7 @@ pub(crate) fn measure(sizes: &[usize], at_once: usize, window: Duration) -> Tabl
     table
 }
 
-/// Founds with one agent and lets the others join, so many at a time.
+/// Creates a cluster and measures joining the other agents, `at_once` at a time.
 fn joined(size: usize, at_once: usize, cell: &mut impl FnMut(&str, String)) -> Fleet {
     let fleet = Fleet::start(size);
     fleet[0].create("scale");
@@ -77,9 +76,9 @@ fn joined(size: usize, at_once: usize, cell: &mut impl FnMut(&str, String)) -> F
     fleet
 }
 
-/// Kills all and starts all.
+/// Measures a restart of all agents after killing them.
 fn cold_start(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
-    // All stand still first. The end of each takes a moment, in which the others would react to it.
+    // Stop all agents first. Killing takes a moment, during which the others would react.
     fleet.iter().for_each(Agent::pause);
     fleet.iter_mut().for_each(Agent::kill);
     let before = of_logs(fleet, says_down);
@@ -96,7 +95,7 @@ fn cold_start(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
     cell("cold start: members called down meanwhile", down.to_string());
 }
 
-/// Leaves the fleet alone, and takes what it costs and whether it is steady.
+/// Measures the resource use and false downs of an idle fleet.
 fn idle(fleet: &Fleet, window: Duration, cell: &mut impl FnMut(&str, String)) {
     thread::sleep(SETTLE);
     let cpu = || fleet.iter().map(|agent| cpu_seconds(agent.pid())).sum::<f64>();
@@ -119,7 +118,7 @@ fn idle(fleet: &Fleet, window: Duration, cell: &mut impl FnMut(&str, String)) {
     cell("idle: members called down, none of which was", down.to_string());
 }
 
-/// Writes once, and waits until all hold it.
+/// Measures how long one write takes to reach all nodes.
 fn written(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
     let started = Instant::now();
     fleet[fleet.len() / 2].set("scale/one", json!({ "value": "x".repeat(256) }));
@@ -137,7 +136,7 @@ fn killed(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
         let (started, killed) = (Instant::now(), SystemTime::now());
         victim.kill();
         until_all(fleet, started, |agent| count(agent, "down") == 1);
-        // To ask all agents takes longer than what is measured, so their logs tell the time.
+        // Polling all agents takes longer than detection does, so take the time from their logs.
         let said = fleet.iter().map(|agent| said_down(agent, victim.name(), killed));
         down.push(said.max().expect("another agent runs"));
         victim.spawn();
@@ -151,7 +150,7 @@ fn killed(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
     cell("it starts again, until all see all", seconds(quantile(&back, 0.5)));
 }
 
-/// How long after its kill an agent wrote into its log that the member with this name is down.
+/// Returns how long after `killed` the agent logged that member `name` is down.
 fn said_down(agent: &Agent, name: &str, killed: SystemTime) -> Duration {
     let words = format!(" {name} down: ");
     eventually(&format!("{} logs that {name} is down", agent.name()), SOON, || {
@@ -162,13 +161,13 @@ fn said_down(agent: &Agent, name: &str, killed: SystemTime) -> Duration {
     })
 }
 
-/// Waits until every agent sees all alive. Returns when half of them did.
+/// Waits until every agent sees all members alive. Returns the time at which half of them did.
 fn until_all_see_all(fleet: &Fleet, started: Instant) -> Duration {
     until_all(fleet, started, |agent| count(agent, "alive") == fleet.len() as u64)
 }
 
-/// Waits until all agents are as `right` says. Each is asked only until it is. Returns when half of
-/// them were, counted from `started` on.
+/// Waits until every agent has satisfied the predicate; an agent is no longer polled once it has.
+/// Returns the time from `started` until half of them had.
 fn until_all(fleet: &Fleet, started: Instant, right: impl Fn(&Agent) -> bool) -> Duration {
     let mut waiting: Vec<&Agent> = fleet.iter().collect();
     let (size, mut half, begun) = (waiting.len(), None, Instant::now());
@@ -209,7 +208,7 @@ fn says_down(line: &str) -> bool {
     line.contains(" down: ")
 }
 
-/// How many lines of all logs are like this.
+/// Counts the matching lines in all agents' logs.
 fn of_logs(fleet: &Fleet, like: impl Fn(&str) -> bool) -> usize {
     fleet.iter().map(|agent| whole_log(agent).lines().filter(|line| like(line)).count()).sum()
 }

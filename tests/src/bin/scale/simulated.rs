@@ -1,5 +1,5 @@
-//! The real cores of many nodes in one process, on a simulated network: times and counts are exact,
-//! and the processor time of the process is divided among the nodes.
+//! Runs the real sans-IO cores of many nodes in one process, on a simulated network. Times and
+//! counts are exact; the process's CPU time is divided among the nodes.
 
 use std::time::Duration;
 
@@ -11,22 +11,23 @@ use peerage_tests::table::Table;
 
 use crate::vitals;
 
-/// What share of the packets is lost. For one row, the same share of the connections breaks.
+/// Packet loss rate. One row uses it as the rate of broken connections.
 const LOSS: f64 = 0.01;
 
-/// How long a state may take, in simulated time.
+/// Timeout for reaching a state, in simulated time.
 const GIVE_UP: Duration = Duration::from_secs(300);
 
-/// How long the news of a start are passed on before a Data Center is idle.
+/// Time for the startup gossip to die down before a cluster counts as idle.
 const SETTLE: Duration = Duration::from_secs(60);
 
-/// For how long an idle Data Center is looked at.
+/// Duration of the idle measurement.
 const WINDOW: Duration = Duration::from_secs(20);
 
-/// Up to how many nodes exchange vitals. Beyond, there are only more circles of the same size.
+/// Largest cluster for which the node metadata exchange is measured. Larger ones only add more peer
+/// subsets of the same size.
 const VITALS_MAX: usize = 1_000;
 
-/// How many hosts and how many agents are killed, one after the other, and how many writes are made.
+/// Number of hosts, and of agents, that are killed one at a time.
 const KILLED: usize = 15;
 const WRITES: u64 = 5;
 
@@ -44,7 +45,7 @@ impl Costs {
     }
 }
 
-/// Measures Data Centers of these sizes, and tells how each cost grows.
+/// Measures clusters of these sizes, and returns a table with the growth of each cost.
 pub(crate) fn measure(sizes: &[usize]) -> String {
     let (mut table, mut costs) = (Table::new(sizes), Costs::default());
     for &size in sizes {
@@ -104,8 +105,9 @@ fn liveness(size: usize, cell: &mut Cell<'_>) {
     cell("called down, though up", (crowd.false_downs().max(downs)).to_string(), None);
 }
 
-/// Kills hosts, which fall silent, and then agents, whose ports refuse. The dead stand far apart on the ring:
-/// neighbours would all have the same watcher, and die at the same moment between its beats.
+/// Kills hosts, which fall silent, and then agents, whose ports refuse packets. The victims are
+/// spread over the ring: neighbours would share one monitor and all die at the same point of its
+/// heartbeat interval.
 fn deaths(crowd: &mut Crowd, size: usize, cell: &mut Cell<'_>) {
     let (mut dead, mut dialling, each) = (0, 0, KILLED.min(size.div_ceil(4)));
     for (row, refuses) in [("a host dies", false), ("an agent is killed", true)] {

@@ -1,4 +1,4 @@
-//! The agents' own exchange of vitals, between queues in memory under simulated time.
+//! Measures the agents' real node metadata exchange, over in-memory queues in simulated time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,16 +16,16 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::{mpsc, watch};
 
-/// How long the first exchanges take, until every node knows all of its circle and more.
+/// Time for the initial exchanges, after which every node knows at least its peer subset.
 const SETTLE: Duration = Duration::from_secs(240);
 
-/// For how long idle nodes are looked at.
+/// Duration of the idle measurement.
 const WINDOW: Duration = Duration::from_secs(300);
 
-/// How long it may take until all of a circle know a new fact.
+/// Timeout for a metadata change to reach a whole peer subset.
 const GIVE_UP: Duration = Duration::from_secs(600);
 
-/// The queues between the nodes, and what went through them.
+/// The in-memory network between the nodes, with traffic counters.
 #[derive(Default)]
 struct Net {
     inboxes: Mutex<BTreeMap<NodeId, mpsc::Sender<Received>>>,
@@ -47,7 +47,7 @@ impl Net {
     }
 }
 
-/// Measures one Data Center of this size.
+/// Measures one cluster of `size` nodes.
 pub(crate) fn measure(size: usize, cell: &mut dyn FnMut(&str, String, Option<f64>)) {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().start_paused(true).build().expect("a runtime can be made");

@@ -1,4 +1,4 @@
-//! What stays on each of twenty nodes over the years.
+//! Measures the state that accumulates on each of twenty nodes over years.
 
 use std::fmt::Write as _;
 
@@ -6,7 +6,8 @@ use peerage_tests::sim::years::Years;
 
 const NODES: usize = 20;
 
-/// Lets years pass, and tells what was there at some days of the first and at the end of each.
+/// Simulates `years` years. Returns a table of the state on selected days of the first year and at
+/// the end of each year.
 pub(crate) fn measure(years: usize) -> String {
     let mut table =
         "| day | changes | journal, written anew | writers in the vector | closed writers \

@@ -1,4 +1,4 @@
-//! How a process agrees with the others on what can be forgotten.
+//! GC rounds of a simulated process: agreeing with all members on what can be garbage-collected.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::{Effect, Process, Then};
 use crate::sim::flaw::Flaw;
 use crate::sim::network::Body;
 
-/// A cut that waits for the answers of the others.
+/// A GC proposal that is waiting for the other members' responses.
 #[derive(Debug)]
 pub(super) struct Asking {
     cut: Cut,
@@ -19,12 +19,12 @@ pub(super) struct Asking {
     open: BTreeSet<NodeId>,
     /// The members that have agreed, with their signatures.
     consents: Vec<(NodeId, Consent)>,
-    /// The writers that members said to use still.
+    /// Writers that members reported as still active.
     writing: BTreeSet<Writer>,
 }
 
 impl Process {
-    /// Proposes all that can be forgotten, in place of what was proposed before.
+    /// Proposes to collect everything possible, replacing any earlier proposal.
     pub fn propose(&mut self, now: Now) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.ask(BTreeSet::new(), now, &mut effects);
@@ -59,7 +59,7 @@ impl Process {
                 self.desk.add(&agreed);
                 return;
             }
-            // In a simulated world nobody says that he stands where he does not.
+            // Simulated nodes never lie about their GC watermark.
             CutQuestion::Stand(_) => return,
         };
         self.desk
@@ -95,7 +95,7 @@ impl Process {
         }
     }
 
-    /// Adds the cut once all have agreed.
+    /// Applies the GC certificate once all members have agreed.
     fn complete(&mut self) {
         let complete = self.asking.take_if(|asking| asking.open.is_empty());
         if let Some(Asking { cut, consents, .. }) = complete {

@@ -1,4 +1,4 @@
-//! Which nodes a process lets in, and what it does with what they send.
+//! Peer authorization and message dispatch in a simulated process.
 
 use peerage_proto::id::NodeId;
 use peerage_proto::replica::SignedChange;
@@ -11,7 +11,8 @@ use crate::sim::flaw::Flaw;
 use crate::sim::network::Body;
 
 impl Process {
-    /// Takes a message that came over the wires. The sender is authenticated, as QUIC does it.
+    /// Handles a message from the network. The sender is already authenticated, as it would be by
+    /// QUIC.
     pub fn receive(
         &mut self,
         from: NodeId,
@@ -25,8 +26,8 @@ impl Process {
         effects
     }
 
-    /// Merges the admissions that a stranger shows, one after the other; a member must have written
-    /// each. Then takes the stranger's message.
+    /// Merges the admissions that an unknown sender presents, one at a time and only if a member
+    /// wrote them. Then handles its message.
     pub(super) fn meet(
         &mut self,
         from: NodeId,
@@ -82,13 +83,13 @@ impl Process {
         }
     }
 
-    /// Whether this node believes another one: a member. A node that has not joined yet believes a
-    /// stranger, too, for it knows no members and dialled the seed itself.
+    /// Returns whether `node` is trusted, as all current members are. Before joining, unknown nodes
+    /// are trusted too, since this node knows no members and dialled the seed itself.
     fn trusts(&self, node: NodeId) -> bool {
         self.roster.member(&node).map_or(!self.joined, Member::is_current)
     }
 
-    /// Shows a removed node the change that removed it, once that is stored here.
+    /// Sends a removed node the change that removed it, once that is stored here.
     fn refuse(&mut self, to: NodeId) {
         let document = self.replica().document(&roster::member_path(&to));
         let removal = document.and_then(|d| d.fields().find(|(f, _, _)| f.as_str() == "removed"));
@@ -100,12 +101,12 @@ impl Process {
 
     pub(super) fn merge(&mut self, changes: impl IntoIterator<Item = SignedChange>, now: Now) {
         let changes = changes.into_iter().map(|change| verified(&change));
-        // A change that came before what it names waits for that.
+        // A change that arrives before its dependencies is buffered until they do.
         self.desk.merge(changes, false, now);
     }
 }
 
-/// No host of a simulated world forges: a change that does not verify is our own mistake.
+/// Verifies a received change. Simulated hosts never forge, so a failure is a bug.
 fn verified(sent: &SignedChange) -> SignedChange {
     SignedChange::verify(sent.bytes()).expect("what a host sends is signed by its writer")
 }

@@ -1,9 +1,9 @@
-//! An agent as the world sees it: the desk of its replica, as the agent's replica task serves it, and
-//! the little around it that stands for the agent's door, its sessions and its operators' requests,
-//! without threads and without waiting.
+//! A simulated agent: the real write pipeline, driven as the agent's replica task drives it, plus
+//! minimal stand-ins for peer authentication, sync sessions and operator requests. It uses no
+//! threads and never blocks.
 //!
-//! An action that must wait for a commit is given to the desk as an answer ([`Then`]), and is
-//! carried out once the desk gives it back.
+//! An action that must wait for a commit is queued in the pipeline as a reply ([`Then`]) and runs
+//! when the pipeline returns it.
 
 mod agreeing;
 mod door;
@@ -25,37 +25,36 @@ use self::session::Stream;
 use super::flaw::Flaw;
 use super::network::Body;
 
-/// How many admissions vouch for a node that is not known yet.
+/// Maximum length of the admission chain sent to vouch for a node.
 const VOUCHED_MAX: usize = 8;
 
-/// What a process asks of the world.
+/// An output of a process, which the simulation carries out or checks.
 #[derive(Debug)]
 pub enum Effect {
-    /// To be carried to another node.
+    /// Send a message to another node.
     Send {
-        /// The node that it is for.
+        /// The receiver.
         to: NodeId,
         /// The changes that admitted this node.
         vouched: Vec<SignedChange>,
-        /// What it says.
+        /// The payload.
         body: Body,
     },
-    /// The write of this change has returned to its caller.
+    /// The write of this change was acknowledged to its caller.
     Acknowledge(Dot),
-    /// A reader of the settings here was shown what these changes of this node say.
+    /// A local reader saw these changes of this node.
     Show(Vec<Dot>),
-    /// This process took a message of that node.
+    /// This process accepted a message from this node.
     LetIn(NodeId),
-    /// A session has ended: if it was the first, this node has joined.
+    /// A sync session completed. After the first one, this node has joined.
     Joined,
-    /// This node has taken over all that a member holds.
+    /// This node has resynced from a member's snapshot.
     Returned,
-    /// What the desk commits is to be stored: answer with [`Process::stored`] or
-    /// [`Process::failed`].
+    /// Store the pending commit, then call [`Process::stored`] or [`Process::failed`].
     Store,
 }
 
-/// What waits for a commit.
+/// An action deferred until a commit is durable.
 #[derive(Debug)]
 enum Then {
     Acknowledge(Dot),
@@ -64,18 +63,18 @@ enum Then {
     Merged {
         session: u64,
     },
-    /// All that a session brought is stored.
+    /// All changes from a session are stored.
     Absorb {
         session: u64,
         seen: Seen,
     },
-    /// This node has returned.
+    /// The resync is stored.
     Returned {
         session: u64,
     },
-    /// A cut to which all members have agreed is stored: the others are told.
+    /// A GC certificate is stored and can be broadcast.
     Agreed(Agreed),
-    /// The cuts of a session's peer are stored: the session opens once more.
+    /// The peer's GC certificates are stored, so the session can reopen.
     Reopen {
         session: u64,
     },
@@ -87,8 +86,8 @@ enum Then {
         to: NodeId,
         body: Body,
     },
-    /// An admission that a stranger showed is stored. The process takes its other admissions next,
-    /// and then what it says.
+    /// An admission presented by an unknown node is stored. Its remaining admissions are processed
+    /// next, then its message.
     Meet {
         from: NodeId,
         vouched: Vec<SignedChange>,
@@ -96,31 +95,30 @@ enum Then {
     },
 }
 
-/// One run of an agent on a host, from its start to its end.
+/// One run of an agent on a host, from start to exit.
 #[derive(Debug)]
 pub struct Process {
-    /// Tells this run from earlier ones on the same host.
+    /// Distinguishes this run from earlier ones on the same host.
     pub run: u64,
     incarnation: u64,
     flaw: Option<Flaw>,
     desk: Desk<Then>,
-    /// Whether a session with a member has ended well: this makes a node joined, and nothing else
-    /// does.
+    /// Whether a sync session with a member has completed, which is the only way to become joined.
     joined: bool,
-    /// The members, as of what was told here last.
+    /// The roster as of the last published commit.
     roster: Roster,
     sessions: BTreeMap<u64, Stream>,
-    /// The cut that this node has proposed.
+    /// The GC round that this node has proposed.
     asking: Option<Asking>,
-    /// The changes that were told to watchers on this node.
+    /// The changes published to local watchers.
     told: BTreeSet<Dot>,
-    /// The changes that a peer showed as a proof: they are told also where their commits are not
-    /// complete here.
+    /// Changes that a peer presented as membership proof. They are published even if their commits
+    /// are incomplete here.
     shown: BTreeSet<Dot>,
 }
 
 impl Process {
-    /// An agent that has just read its disk, which says whether it had joined.
+    /// Creates an agent from a recovered replica and the `joined` flag on disk.
     pub fn new(
         run: u64,
         incarnation: u64,
@@ -142,52 +140,52 @@ impl Process {
         }
     }
 
-    /// The core.
+    /// Returns the replica.
     pub fn replica(&self) -> &Replica {
         self.desk.replica()
     }
 
-    /// The members, as this node knows them: as of the last commit.
+    /// Returns the roster as of the last commit.
     pub fn roster(&self) -> &Roster {
         &self.roster
     }
 
-    /// The members with all that was decided here, on disk or not: what a decision goes by.
+    /// Returns the roster including uncommitted changes, on which decisions are based.
     pub fn decided(&self) -> Roster {
         self.roster.after(self.replica(), self.replica().untold_records())
     }
 
-    /// Whether this node knows that it belongs.
+    /// Returns whether this node has joined and is a current member of its own roster.
     pub fn is_member(&self) -> bool {
         self.joined && self.roster.is_current(&self.replica().node_id())
     }
 
-    /// Whether this node knows that it was removed, and so keeps to itself.
+    /// Returns whether this node knows that it was removed, and so no longer communicates.
     pub fn is_parked(&self) -> bool {
         let me = self.roster.member(&self.replica().node_id());
         me.is_some_and(|m| matches!(m.standing, Standing::Removed(_)))
     }
 
-    /// Whether this node is just returning, so that all who ask wait.
+    /// Returns whether a resync is in progress, during which requests must wait.
     pub fn is_returning(&self) -> bool {
         self.desk.room() == 0
     }
 
-    /// What two nodes compare to see whether they hold the same.
+    /// Returns the digest that nodes compare to detect divergence.
     pub fn digest(&self) -> String {
         self.replica().digest()
     }
 
-    /// The other members, as this node knows them; none where this node does not belong.
+    /// Returns the other current members, or nothing if this node has not joined or was removed.
     pub fn peers(&self) -> Vec<NodeId> {
         let me = self.replica().node_id();
         let others = self.roster.current().map(|m| m.id).filter(|id| *id != me);
         if self.joined && !self.is_parked() { others.collect() } else { Vec::new() }
     }
 
-    /// Writes as one commit, and has it acknowledged when it is stored. Answers with the changes;
-    /// there is none where a document says all of it already. Such a write, too, is acknowledged
-    /// only when the change that says it is stored.
+    /// Writes `edits` as one commit, to be acknowledged once stored, and returns the changes. An
+    /// edit that changes nothing yields no change, but is still acknowledged only once the existing
+    /// change is stored.
     ///
     /// # Errors
     /// Those of [`Replica::write_all`].
@@ -224,7 +222,7 @@ impl Process {
         Some(self.replica().document(path)?.history().last()?.0.dot)
     }
 
-    /// A reader looks at these documents. What other nodes wrote in them may be shown at once.
+    /// Simulates a read of these documents. Changes by other nodes may be visible immediately.
     fn look(&mut self, paths: &[Path], effects: &mut Vec<Effect>) {
         let me = self.replica().node_id();
         let documents = paths.iter().filter_map(|path| self.replica().document(path));
@@ -245,7 +243,7 @@ impl Process {
         effects
     }
 
-    /// Carries out what the desk wants done after an input.
+    /// Polls the write pipeline after an input and handles its outputs.
     fn step(&mut self, now: Now, effects: &mut Vec<Effect>) {
         while let Some(next) = self.desk.proceed() {
             match next {
@@ -255,12 +253,12 @@ impl Process {
         }
     }
 
-    /// What is being stored.
+    /// Returns the commit that is being stored.
     pub fn storing(&self) -> Option<&Commit> {
         self.desk.committing()
     }
 
-    /// The commit is on disk: now what follows from it may leave.
+    /// Handles a successful commit, and returns the effects that were waiting for it.
     pub fn stored(&mut self, now: Now) -> Vec<Effect> {
         let mut effects = Vec::new();
         let speech = self.desk.committed();
@@ -269,8 +267,8 @@ impl Process {
         effects
     }
 
-    /// The disk refused the commit: the process goes on from what the disk holds, under another
-    /// incarnation. The writes that waited have failed, and a session that lost changes ends.
+    /// Handles a failed commit: reloads from disk under a new incarnation. Pending writes fail, and
+    /// sessions that lost changes end.
     pub fn failed(&mut self, stored: Replica, incarnation: u64) {
         for then in self.desk.failed() {
             match then {
@@ -328,12 +326,12 @@ impl Process {
         }
     }
 
-    /// Checks that changes of one commit are told together: when one is told, all changes of its
-    /// commit that are kept here must have been told.
+    /// Checks that the changes of one commit are published atomically: once one is published, so
+    /// are all of that commit's changes that are stored here.
     fn check_told(&mut self, news: &[SignedChange]) {
         self.told.extend(news.iter().map(|change| change.dot));
         if self.flaw.is_some() {
-            // What breaks then is for the promises to find.
+            // Leave the effects of an injected bug to the invariant checks.
             return;
         }
         let replica = self.desk.replica();

@@ -1,7 +1,7 @@
-//! One anti-entropy session, the same on both sides: each side sends the vector of what it holds,
-//! then the changes that the other side lacks, and then the vector of what the other side holds
-//! once it has stored them. Where the two stand on different floors, they exchange their latest cuts
-//! first. Where that does not help, the side with the lower floor returns.
+//! A symmetric anti-entropy session. Each side sends its version vector, then the changes that the
+//! other lacks, then the vector that the other reaches by storing them. If the GC watermarks
+//! differ, the sides first exchange their latest GC certificates. If they still differ, the side
+//! with the lower watermark resyncs.
 
 use std::cmp::Ordering;
 
@@ -15,7 +15,7 @@ use super::{Effect, Process, Then};
 use crate::sim::flaw::Flaw;
 use crate::sim::network::{Body, Part};
 
-/// How many changes one part of a session carries.
+/// Maximum number of changes in one part of a session.
 const CHANGES_PER_PART: usize = 4;
 
 /// The state of one session. It is kept after the session's end, so that a late part opens no new
@@ -23,25 +23,26 @@ const CHANGES_PER_PART: usize = 4;
 #[derive(Debug)]
 pub(super) struct Stream {
     peer: NodeId,
-    /// The run of the peer's process; none until it answers.
+    /// The run number of the peer's process; `None` until it responds.
     peer_run: Option<u64>,
-    /// The number of the part that must come next.
+    /// The sequence number of the next expected part.
     next: usize,
-    /// The number of the part that this side sends next.
+    /// The sequence number of the next part to send.
     sent: usize,
-    /// The floor that this side named last.
+    /// The GC watermark that this side last announced.
     floor: FloorMark,
-    /// Whether the peer's latest cuts came, and what this side holds since then is still to be said.
+    /// Whether the peer's latest GC certificates have arrived. `reopens` is set until this side has
+    /// announced its resulting state.
     leveled: bool,
     reopens: bool,
-    /// What the peer said that it holds, before this side said it.
+    /// The peer's summary, if it arrived before this side reopened.
     theirs: Option<Have>,
-    /// What this side takes over, where it returns.
+    /// The snapshot being received during a resync.
     taken: Option<Holdings>,
     ended: bool,
 }
 
-/// Where a part belongs.
+/// Identifies the session and the position of a part.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Place {
     pub(super) from: NodeId,
@@ -80,7 +81,7 @@ impl Process {
         self.sessions.insert(session, stream);
     }
 
-    /// Says what this node holds.
+    /// Sends the summary of this node's state.
     fn open(&mut self, session: u64, effects: &mut Vec<Effect>) {
         let replica = self.replica();
         let (vector, floor) = (replica.durable_vector().clone(), replica.stored_floor().mark());
@@ -163,7 +164,7 @@ impl Process {
         }
     }
 
-    /// Goes on after the peer has said what it holds.
+    /// Continues the session after receiving the peer's summary.
     fn meet_peer(&mut self, session: u64, theirs: &Have, effects: &mut Vec<Effect>) {
         let mark = self.replica().stored_floor().mark();
         let Some(stream) = self.sessions.get_mut(&session) else { return };
@@ -176,7 +177,7 @@ impl Process {
             return self.send_part(session, Part::Cuts(cuts), effects);
         }
         if stream.floor != mark && self.flaw != Some(Flaw::IgnoresFloors) {
-            // The members agreed on something meanwhile: the next session goes by that.
+            // A GC round completed meanwhile. Leave the sync to the next session.
             stream.ended = true;
             return;
         }
@@ -197,7 +198,7 @@ impl Process {
         }
     }
 
-    /// Adds the peer's latest cuts, as far as this node can, and opens the session once more.
+    /// Applies the peer's latest GC certificates as far as possible, then reopens the session.
     fn level(&mut self, session: u64, cuts: &[Agreed]) {
         if let Some(stream) = self.sessions.get_mut(&session) {
             (stream.leveled, stream.reopens) = (true, true);
@@ -218,7 +219,7 @@ impl Process {
         self.desk.take_over(holdings, now, Then::Returned { session });
     }
 
-    /// Ends a session of which changes were lost here.
+    /// Ends a session whose changes were lost locally.
     pub(super) fn end_session(&mut self, session: u64) {
         if let Some(stream) = self.sessions.get_mut(&session) {
             stream.ended = true;

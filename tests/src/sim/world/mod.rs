@@ -1,5 +1,5 @@
-//! A world: hosts, wires and an order of events that its seed determines, promises checked after
-//! each.
+//! One simulation run: hosts, a network and a seeded event queue, with invariants checked after
+//! each event.
 
 mod operators;
 mod rest;
@@ -22,25 +22,25 @@ use super::network::{HostId, Message, Network};
 use super::process::{Effect, Process};
 use super::promise::{Broken, Promise, hold};
 
-/// How long trouble lasts, in milliseconds of the world.
+/// Duration of the fault-injection phase, in simulated milliseconds.
 const TROUBLED_MS: u64 = 1500;
 
-/// How many hosts may be admitted while there is trouble.
+/// Number of spare hosts that may be admitted during the fault phase.
 const NEWCOMERS: usize = 2;
 
-/// How long a commit takes at most, in milliseconds; one in ten takes ten times as long.
+/// Maximum normal commit latency, in milliseconds. One commit in ten takes ten times as long.
 const STORE_MS_MAX: u64 = 8;
 
-/// How long an agent that leaves still talks, in milliseconds.
+/// Time for which a leaving agent keeps running, in milliseconds.
 const LEAVING_MS: u64 = 100;
 
-/// Within how many rounds of sessions between all the members must agree, once all is well.
+/// Maximum number of all-pairs sync rounds for the members to converge after the faults end.
 const ROUNDS_MAX: usize = 20;
 
-/// How many events may follow from one another before the world counts as never coming to rest.
+/// Maximum number of consecutive events before the run counts as livelocked.
 const EVENTS_MAX: usize = 50_000;
 
-/// What will happen.
+/// A scheduled event.
 #[derive(Debug)]
 enum Event {
     Arrive(Message),
@@ -53,18 +53,18 @@ enum Event {
     Agree,
 }
 
-/// How a world went.
+/// The result of a simulation run.
 #[derive(Debug)]
 pub struct Outcome {
-    /// What happened.
+    /// The event log.
     pub log: EventLog,
-    /// The promise that broke, if one did; nothing happened after it.
+    /// The invariant violation that ended the run, if any.
     pub broken: Option<Broken>,
-    /// How many writes were acknowledged.
+    /// Number of acknowledged writes.
     pub acknowledged: usize,
 }
 
-/// All of one world.
+/// The complete state of a simulation run.
 #[derive(Debug)]
 pub struct World {
     time_ms: u64,
@@ -72,23 +72,23 @@ pub struct World {
     ledger: Ledger,
     limits: Limits,
     dice: Dice,
-    /// By when they happen, then by when they were scheduled.
+    /// Pending events, ordered by time and then by scheduling order.
     queue: BTreeMap<(u64, u64), Event>,
-    /// How many events were scheduled so far.
+    /// Number of events scheduled so far.
     events: u64,
-    /// How many sessions were opened so far, which numbers the next one.
+    /// Number of sessions opened so far, used for session IDs.
     sessions: u64,
     network: Network,
     budget: Budget,
-    /// The host on which an operator did something last.
+    /// The host of the latest operator action.
     at_work: Option<HostId>,
     log: EventLog,
     flaw: Option<Flaw>,
 }
 
 impl World {
-    /// Lets the world of a seed happen: a Data Center is founded, it grows, all goes wrong, all is
-    /// well again, and nothing may be lost.
+    /// Runs the simulation for a seed: creates and grows a cluster, injects faults, heals them, and
+    /// checks that nothing was lost.
     pub fn run(seed: u64, flaw: Option<Flaw>) -> Outcome {
         let mut dice = Dice::new(seed);
         let members = dice.between(5, 7) as usize;
@@ -126,7 +126,7 @@ impl World {
         self.settle()?;
         self.calm()?;
         rest::check(self)?;
-        // What the members can forget then may change nothing of what they show.
+        // Garbage collection must not change the visible state.
         for id in self.host_ids() {
             self.propose(id)?;
             self.settle()?;
@@ -135,7 +135,7 @@ impl World {
         rest::check(self)
     }
 
-    /// Has a node propose what the members can forget.
+    /// Makes a node propose a GC round.
     fn propose(&mut self, id: HostId) -> Result<(), Broken> {
         let now = self.hosts[id.0].now(self.time_ms);
         let process = self.hosts[id.0].process.as_mut();
@@ -155,7 +155,7 @@ impl World {
         self.settle()
     }
 
-    /// Lets everything happen that is under way.
+    /// Processes events until the queue is empty.
     fn settle(&mut self) -> Result<(), Broken> {
         for _ in 0..EVENTS_MAX {
             let Some(((time_ms, _), event)) = self.queue.pop_first() else { return Ok(()) };
@@ -165,7 +165,7 @@ impl World {
         hold(Promise::AlwaysWritable, false, || "the world never comes to rest".into())
     }
 
-    /// Ends all trouble, and lets the members compare until nothing changes any more.
+    /// Clears all faults, then runs sync rounds until nothing changes.
     fn calm(&mut self) -> Result<(), Broken> {
         self.note(format_args!("all trouble ends"));
         self.network = Network::default();
@@ -202,8 +202,8 @@ impl World {
         self.host_ids().find(|id| self.hosts[id.0].node_id() == node)
     }
 
-    /// The pairs of running nodes that do not hold the same, where the first has the second in its
-    /// roster.
+    /// Returns the pairs of running nodes with different digests in which the first has the second
+    /// in its roster.
     fn differing(&self) -> Vec<(HostId, HostId)> {
         let mut pairs = Vec::new();
         for a in self.host_ids() {
@@ -265,14 +265,13 @@ impl World {
         self.hosts[host.0].process.as_ref().map(|p| p.run)
     }
 
-    /// Schedules an event. Of the events of one millisecond, the one that was scheduled first
-    /// happens first.
+    /// Schedules an event. Events in the same millisecond run in scheduling order.
     fn schedule(&mut self, after_ms: u64, event: Event) {
         self.events += 1;
         self.queue.insert((self.time_ms + after_ms, self.events), event);
     }
 
-    /// Schedules an event again while there is trouble.
+    /// Schedules a recurring event after a random delay, unless the fault phase is over by then.
     fn again(&mut self, low_ms: u64, high_ms: u64, event: Event) {
         let after_ms = self.dice.between(low_ms, high_ms);
         if self.time_ms + after_ms < TROUBLED_MS {
@@ -313,8 +312,8 @@ impl World {
         self.apply(message.to, effects)
     }
 
-    /// A commit ends: it is on the disk, or the disk refuses it. After a refusal the agent goes on
-    /// from what the disk holds, and the writes that waited have failed.
+    /// Completes a commit. If the disk fails it, the agent reloads from disk and the pending writes
+    /// fail.
     fn stored(&mut self, id: HostId, run: u64) -> Result<(), Broken> {
         if self.run_of(id) != Some(run) {
             return Ok(());
@@ -337,7 +336,7 @@ impl World {
         self.apply(id, effects)
     }
 
-    /// Carries out what a process asks, after checking that it may.
+    /// Checks a process's effects against the invariants and carries them out.
     fn apply(&mut self, id: HostId, effects: Vec<Effect>) -> Result<(), Broken> {
         for effect in effects {
             self.hosts[id.0].check_speech(&effect)?;
@@ -380,9 +379,9 @@ impl World {
     }
 }
 
-/// A third of the worlds keep next to no history, so that it is forgotten all the time; in another
-/// third there is so little room that history is forgotten for live changes, and writes are
-/// refused.
+/// Picks random limits. A third of the runs keep almost no history, so that it is evicted
+/// constantly. Another third have so small a quota that history is evicted for live changes and
+/// writes are rejected.
 fn limits(dice: &mut Dice) -> Limits {
     match dice.below(3) {
         0 => return Limits::default(),

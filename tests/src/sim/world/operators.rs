@@ -1,4 +1,4 @@
-//! What operators do: edits that collide, on few documents, and the coming and going of nodes.
+//! Simulated operator actions: conflicting edits on a few documents, and membership changes.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -21,12 +21,13 @@ use crate::sim::promise::{Broken, Promise, hold};
 pub(super) const PATHS: [&str; 3] = ["storage/nas1", "options", "users/ann"];
 const FIELDS: [&str; 3] = ["server", "size", "enabled"];
 
-/// Names are few, so that they are taken twice; some differ in case only, and are one name.
+/// A small pool of node names, so that they collide. Some differ only in case and count as the same
+/// name.
 const NAMES: [&str; 11] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "A", "B"];
 
 impl World {
-    /// Writes on a node, as one commit. The write may be refused for what it asks, never because
-    /// other nodes are away.
+    /// Writes on a node, as one commit. A write may be rejected for its content, but never because
+    /// other nodes are unreachable.
     pub(super) fn write(&mut self, id: HostId, edits: Vec<(Path, Edit)>) -> Result<(), Broken> {
         let host = &mut self.hosts[id.0];
         let now = host.now(self.time_ms);
@@ -55,7 +56,7 @@ impl World {
                 self.apply(id, effects)
             }
             Err(WriteError::NoDocument(_) | WriteError::NoField { .. }) => Ok(()),
-            // Who meddles with the record of a member is refused.
+            // Tampering with a member record is rejected.
             Err(WriteError::Unfit { path, .. }) if path.is_reserved() => Ok(()),
             Err(WriteError::Full(full)) => {
                 self.log.note(self.time_ms, format_args!("{id} is full: {full}"));
@@ -65,7 +66,7 @@ impl World {
         }
     }
 
-    /// Has one node admit another, which starts on an empty disk and waits to be greeted.
+    /// Makes one node admit another, which starts with an empty disk and waits for the first sync.
     pub(super) fn admit(&mut self, by: HostId, newcomer: HostId) -> Result<(), Broken> {
         if self.hosts[newcomer.0].process.is_none() {
             self.start(newcomer);
@@ -84,7 +85,7 @@ impl World {
         self.apply(by, effects)
     }
 
-    /// Something that an operator does, on any node that is up and belongs.
+    /// Performs a random operator action on a running member.
     pub(super) fn work(&mut self) -> Result<(), Broken> {
         let able: Vec<HostId> =
             self.host_ids().filter(|id| self.hosts[id.0].member().is_some()).collect();
@@ -108,8 +109,8 @@ impl World {
                 (roster::member_path(&node), edit)
             }
             (Deed::Meddle, Some(Standing::Removed(_))) => meddling(&mut self.dice, node),
-            // A removed node is admitted, too, by a node that has not heard of the removal, or that
-            // has.
+            // Removed nodes are admitted too, whether or not the admitting node knows of the
+            // removal.
             (Deed::Admit, None | Some(Standing::Removed(_)))
                 if self.hosts[other.0].fate == Fate::There =>
             {
@@ -131,9 +132,8 @@ impl World {
     }
 }
 
-/// Checks that a write is refused for lack of room only where live changes take the room: history
-/// is forgotten by itself, and a write that only takes away, or is to the Data Center's own
-/// records, always has room.
+/// Checks that a write exceeds the quota only if live changes fill it. History is evicted
+/// automatically, and deletions and writes to the cluster's own records are always allowed.
 fn is_full(replica: &Replica, full: &Full, edits: &[(Path, Edit)]) -> Result<(), Broken> {
     let (shows, stands) = rest::live_bytes(replica);
     let counted = shows <= full.live && full.live <= stands;
@@ -144,11 +144,11 @@ fn is_full(replica: &Replica, full: &Full, edits: &[(Path, Edit)]) -> Result<(),
     })
 }
 
-/// Checks that a write shows at once on the node that wrote it, whatever the node knew and whatever
+/// Checks that a write is immediately visible on its own node, whatever that node knew and whatever
 /// its clock says.
 fn shows_at_once(replica: &Replica, change: &SignedChange) -> Result<(), Broken> {
     if change.path.is_reserved() {
-        // A terminal field does not yield to a later write.
+        // A terminal field is not overwritten by a later write.
         return Ok(());
     }
     let shown =
@@ -161,7 +161,7 @@ fn shows_at_once(replica: &Replica, change: &SignedChange) -> Result<(), Broken>
     })
 }
 
-/// What an operator does to a Data Center.
+/// A kind of operator action.
 #[derive(Debug, Clone, Copy)]
 enum Deed {
     Edit,
@@ -186,14 +186,14 @@ impl Deed {
     }
 }
 
-/// Edits of one setting, or of several as one commit.
+/// Returns random edits of one or several documents, for one commit.
 fn edits(dice: &mut Dice, replica: &Replica) -> Vec<(Path, Edit)> {
     let count = if dice.chance(25) { 3 } else { 1 };
     let edits: BTreeMap<Path, Edit> = (0..count).map(|_| edit(dice, replica)).collect();
     edits.into_iter().collect()
 }
 
-/// An edit of a setting that makes sense on this replica, or nearly.
+/// Returns a random edit that is usually valid on this replica.
 fn edit(dice: &mut Dice, replica: &Replica) -> (Path, Edit) {
     let path: Path = PATHS[dice.below(3) as usize].parse().expect("the paths are well-formed");
     let field = || -> [Field; 3] { FIELDS.map(|f| f.parse().expect("the fields are well-formed")) };
@@ -213,7 +213,7 @@ fn edit(dice: &mut Dice, replica: &Replica) -> (Path, Edit) {
     (path, edit)
 }
 
-/// A small value, or one that is large enough to be left out where it is superseded.
+/// Returns a small value, or one large enough to be omitted once it is superseded.
 fn value(dice: &mut Dice) -> Value {
     match dice.below(4) {
         3 => json!("3".repeat(80)),
@@ -221,7 +221,7 @@ fn value(dice: &mut Dice) -> Value {
     }
 }
 
-/// The document as it stood after one of its changes: what `settings revert` writes.
+/// Returns an edit that restores an earlier version of a document, as `settings revert` does.
 fn revert(dice: &mut Dice, replica: &Replica, path: &Path) -> Edit {
     let Some(document) = replica.document(path) else { return Edit::default() };
     let stamps: Vec<String> = document.history().map(|(c, _)| c.stamp().to_string()).collect();
@@ -233,7 +233,7 @@ fn revert(dice: &mut Dice, replica: &Replica, path: &Path) -> Edit {
     Edit { unset: gone.filter(|f| !then.contains_key(f)).collect(), set: then, ..Edit::default() }
 }
 
-/// A name that no current member has, as far as this node knows.
+/// Returns a name that no current member in `roster` has.
 fn free_name(dice: &mut Dice, roster: &Roster) -> NodeName {
     let free: Vec<&str> =
         NAMES.into_iter().filter(|name| roster.holder_of(name).is_none()).collect();
@@ -241,14 +241,14 @@ fn free_name(dice: &mut Dice, roster: &Roster) -> NodeName {
     name.parse().expect("the names are well-formed")
 }
 
-/// The founding of the Data Center on a node: the record of the Data Center and its own.
+/// Returns the edits that create the cluster: its record and that of the first member.
 pub(super) fn founding(dice: &mut Dice, founder: NodeId) -> [(Path, Edit); 2] {
     let now = Now { mono: Duration::ZERO, wall_ms: EPOCH_MS };
     let (member, own) = admission(dice, &Roster::default(), founder, now);
     [(roster::datacenter_path(), Roster::founding("Home Lab", now.wall_ms)), (member, own)]
 }
 
-/// The admission of a node by another.
+/// Returns the edit that admits a node.
 fn admission(dice: &mut Dice, roster: &Roster, id: NodeId, now: Now) -> (Path, Edit) {
     let name = free_name(dice, roster);
     let address = SocketAddr::from((Ipv4Addr::new(192, 0, 2, id.0[0]), 4747));
@@ -256,12 +256,12 @@ fn admission(dice: &mut Dice, roster: &Roster, id: NodeId, now: Now) -> (Path, E
     (roster::member_path(&id), edit)
 }
 
-/// Another name for a member.
+/// Returns an edit that renames a member.
 fn renaming(dice: &mut Dice, roster: &Roster, id: NodeId) -> (Path, Edit) {
     (roster::member_path(&id), Roster::renaming(&free_name(dice, roster)))
 }
 
-/// A write that would bring a removed member back if its removal were a write like any other.
+/// Returns an edit that would restore a removed member if removals were ordinary writes.
 fn meddling(dice: &mut Dice, id: NodeId) -> (Path, Edit) {
     let removed: Field = "removed".parse().expect("the field is well-formed");
     let edit = match dice.chance(50) {

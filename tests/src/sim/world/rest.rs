@@ -1,5 +1,4 @@
-//! What must hold when all is well again: every member holds and shows the same, and it is what
-//! was written.
+//! Checks after the faults have ended: all members converge on the state that was written.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +12,10 @@ use crate::sim::process::Process;
 use crate::sim::promise::{Broken, Promise, hold};
 use crate::sim::reference::Shown;
 
-/// Checks all promises of a world that has come to rest.
+/// Checks all invariants of a simulation that has become idle.
 ///
 /// # Errors
-/// The first promise that does not hold.
+/// The first invariant that is violated.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
     let members = members(world);
     let known = everywhere(world, &members)?;
@@ -29,10 +28,10 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     Ok(())
 }
 
-/// The largest group of running members that know of each other. It leaves out removed nodes, and
-/// nodes of whose admission no other member heard. Such an admission was lost with the disk of the
-/// only node that knew of it, or a node wrote it that had been removed before and did not know
-/// that: no other member takes in the nodes that it let in, be it one or several.
+/// Returns the largest group of running members that know each other. This excludes removed nodes,
+/// and nodes whose admission no other member learned of. That happens if the admission was lost
+/// with the only disk that held it, or was written by a node that had unknowingly been removed:
+/// other members accept none of the nodes that it admitted.
 fn members(world: &World) -> Vec<(HostId, &Process)> {
     let running = world.host_ids().filter_map(|id| Some((id, world.hosts[id.0].member()?)));
     let mut rest: Vec<(HostId, &Process)> = running.collect();
@@ -57,7 +56,7 @@ fn members(world: &World) -> Vec<(HostId, &Process)> {
     largest
 }
 
-/// Checks that every member holds each change that any member holds. Answers with these changes.
+/// Checks that every member has each change that any member has, and returns those changes.
 fn everywhere(world: &World, members: &[(HostId, &Process)]) -> Result<BTreeSet<Dot>, Broken> {
     let mut known = BTreeSet::new();
     for (dot, entry) in world.ledger.entries() {
@@ -105,8 +104,9 @@ fn shows_what_was_written(
     Ok(())
 }
 
-/// Checks that the settings keep to the limit while there is history to forget. A change above a
-/// gap does not count, for it must stay: it would be taken for new if it came again.
+/// Checks that the settings stay within the quota while there is history to evict. Changes above a
+/// sequence gap are exempt: if they were evicted, they would be mistaken for new ones on
+/// redelivery.
 fn history_has_yielded(id: HostId, process: &Process) -> Result<(), Broken> {
     let replica = process.replica();
     let (counted, found) = (replica.count(), replica.documents("").count());
@@ -124,9 +124,9 @@ fn history_has_yielded(id: HostId, process: &Process) -> Result<(), Broken> {
     })
 }
 
-/// Two sizes of the changes to settings, worked out the slow way; what lives lies between them. The
-/// first is of the changes of which a value shows, without the values that could be left out. The
-/// second is of all changes that are not wholly superseded.
+/// Computes a lower and an upper bound on the live bytes by brute force. The lower bound counts
+/// changes with a visible value, minus values that could be omitted. The upper bound counts all
+/// changes that are not fully superseded.
 pub(super) fn live_bytes(replica: &Replica) -> (usize, usize) {
     let (mut shows, mut stands) = (0, 0);
     for path in operators::PATHS {
@@ -146,8 +146,8 @@ pub(super) fn live_bytes(replica: &Replica) -> (usize, usize) {
     (shows, stands)
 }
 
-/// Checks that a node does not go on as a member if this roster says that it was removed and it can
-/// hear of that; and that the roster shows each removal that the disk holds.
+/// Checks that a node removed in this roster does not continue as a member if it can learn of the
+/// removal, and that the roster reflects every removal on disk.
 fn the_removed_are_out(world: &World, id: HostId, process: &Process) -> Result<(), Broken> {
     let removed = process.roster().all().filter(|m| matches!(m.standing, Standing::Removed(_)));
     let removed: BTreeSet<_> = removed.map(|m| m.id).collect();

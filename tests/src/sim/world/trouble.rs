@@ -1,4 +1,4 @@
-//! What goes wrong in a world.
+//! Fault injection for a simulation run.
 
 use super::{Event, World};
 use crate::sim::dice::Dice;
@@ -6,21 +6,21 @@ use crate::sim::host::{Fate, Host};
 use crate::sim::network::{HostId, Network};
 use crate::sim::promise::Broken;
 
-/// How often the rarest troubles come in one world.
+/// The remaining number of each rare event in a run.
 #[derive(Debug, Clone)]
 pub(super) struct Budget {
-    /// Disks that are rolled back.
+    /// Disk rollbacks.
     roll_backs: u64,
-    /// Hosts that are destroyed.
+    /// Host destructions.
     destructions: u64,
-    /// Members that are removed.
+    /// Member removals.
     pub(super) removals: u64,
-    /// Members that leave.
+    /// Voluntary leaves.
     pub(super) leavings: u64,
 }
 
 impl Budget {
-    /// As much as the dice say.
+    /// Picks a random budget.
     pub(super) fn new(dice: &mut Dice) -> Self {
         Self {
             roll_backs: dice.below(3),
@@ -31,29 +31,29 @@ impl Budget {
     }
 }
 
-/// One trouble.
+/// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Trouble {
-    /// Some hosts and the others do not hear each other, or only one way.
+    /// Partitions some hosts from the others, in one or both directions.
     Partition,
-    /// All that was cut is joined.
+    /// Heals all partitions.
     Heal,
     /// An agent is killed, and started again later.
     Crash,
     /// A host is restored from a snapshot.
     RollBack,
-    /// A host is gone for good.
+    /// A host is destroyed permanently.
     Destroy,
     /// A clock jumps.
     Clock,
-    /// A disk refuses a commit.
+    /// A disk fails a commit.
     DiskFails,
-    /// Someone takes a snapshot of a disk; harmless for now.
+    /// Takes a disk snapshot for a later rollback.
     Snapshot,
 }
 
 impl Trouble {
-    /// The next one.
+    /// Picks a random fault.
     fn next(dice: &mut Dice) -> Self {
         dice.weighted(&[
             (6, Self::Partition),
@@ -72,7 +72,7 @@ impl World {
     pub(super) fn trouble(&mut self) -> Result<(), Broken> {
         let trouble = Trouble::next(&mut self.dice);
         let any = HostId(self.dice.below(self.hosts.len() as u64) as usize);
-        // Where something is under way there is more to break.
+        // Prefer the host of the latest operator action, where work is in flight.
         let id = self.at_work.filter(|_| self.dice.chance(50)).unwrap_or(any);
         let host = &mut self.hosts[id.0];
         match trouble {
@@ -120,8 +120,8 @@ impl World {
             && others.filter(|other| self.hosts[other.0].member().is_some()).count() >= 2
     }
 
-    /// Kills the agent, and starts it again later. What was being stored may be on the disk or
-    /// not, but never in part.
+    /// Kills the agent and schedules its restart. A commit in flight is stored either completely or
+    /// not at all.
     fn crash(&mut self, id: HostId) {
         let Some(process) = self.hosts[id.0].process.take() else { return };
         let stored = self.dice.chance(50);
@@ -134,8 +134,8 @@ impl World {
     }
 }
 
-/// Cuts some hosts off from the others. In a third of all cases the cut is one way: the hosts that
-/// are cut off still hear the others.
+/// Partitions random hosts from the others, and returns a description. A third of the partitions
+/// are one-way: the isolated hosts still receive.
 fn partition(dice: &mut Dice, network: &mut Network, hosts: &[Host]) -> String {
     let (left, right): (Vec<HostId>, Vec<HostId>) =
         (0..hosts.len()).map(HostId).partition(|_| dice.chance(40));
@@ -153,7 +153,8 @@ fn partition(dice: &mut Dice, network: &mut Network, hosts: &[Host]) -> String {
     format!("{} {way} the others", names.join(" "))
 }
 
-/// A clock's new error, in milliseconds: none, a little, minutes, or hours, either way.
+/// Returns a random clock offset in milliseconds: zero, or up to a second, minutes or hours in
+/// either direction.
 fn clock_error_ms(dice: &mut Dice) -> i64 {
     let most = *dice.pick(&[0, 900, 150_000, 3 * 3_600_000]).expect("there are four");
     let error = i64::try_from(dice.between(0, most)).expect("hours fit");

@@ -1,4 +1,4 @@
-//! Engines that are old, new, large, silent or wrong.
+//! Engines with old or new API versions, many containers, hangs or invalid responses.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -108,7 +108,7 @@ fn nobody_is_alarmed_when_a_node_in_maintenance_goes_down() {
     fleet[1].kill();
     until("it is down", LATER, || fleet[0].state_of("pve-2"), |state| state == "down");
 
-    // Notifications are sent in their order.
+    // Notifications are delivered in order.
     fleet[0].set("app/after", json!({"n": 1}));
     hook.gets(&["app/after"]);
     assert_eq!(hook.count(r#""kind":"down""#), 0);

@@ -1,4 +1,4 @@
-//! Guests on real agents, with engines that the tests control. Real engines are in `hosts/guests.rs`.
+//! Guests on real agents with mock engines. Real engines are tested in `hosts/guests.rs`.
 
 mod engines;
 mod maintenance;
@@ -12,7 +12,8 @@ use peerage_tests::patience::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::Value;
 
-/// `pve-1` without engines, and `pve-2` with these containers, which `pve-1` knows.
+/// Builds a cluster of `pve-1`, without engines, and `pve-2`, with these containers. Waits until
+/// `pve-1` lists them.
 fn pair(names: &[&str]) -> (Fleet, Dockerd) {
     let dockerd = Dockerd::with(names);
     let fleet = Fleet::found_of(vec![Agent::named("pve-1"), dockerd.agent("pve-2")]);
@@ -34,19 +35,19 @@ fn names(guests: &[Value]) -> Vec<&str> {
     guests.iter().filter_map(|guest| guest["name"].as_str()).collect()
 }
 
-/// Waits until an agent shows a guest so.
+/// Waits until a guest, as listed by `agent`, satisfies the predicate.
 #[track_caller]
 fn shows(agent: &Agent, name: &str, right: impl Fn(&Value) -> bool) -> Value {
     let look = || guests(agent, &format!("name:{name}")).pop().unwrap_or_default();
     until(&format!("{} shows {name} so", agent.name()), LATER, look, right)
 }
 
-/// The branch of a node in the tree of an agent.
+/// Returns a node's branch of the agent's tree.
 fn branch(agent: &Agent, node: &str) -> Value {
     agent.client().get(&format!("tree?target=node:{node}")).expect("it tells")[0].clone()
 }
 
-/// Runs a command, whose words have no spaces.
+/// Runs a CLI command line, split at spaces.
 fn run(agent: &Agent, line: &str) -> peerage_tests::Ran {
     agent.cli(&line.split(' ').collect::<Vec<_>>())
 }

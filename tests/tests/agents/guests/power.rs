@@ -1,4 +1,4 @@
-//! Starting and stopping guests through another node, with rights, once.
+//! Power actions on guests through another node: authorization and at-most-once execution.
 
 use std::thread;
 use std::time::Duration;
@@ -62,8 +62,8 @@ fn each_action_is_done_from_another_node_and_its_steps_are_events() {
     assert!(run(&fleet[0], "guest show pve-2/web").exits(0).stdout.contains("asks to kill it"));
 }
 
-/// A node pauses after each answer about the guests of another node. So a second engine changes shortly before
-/// each action, and the action ends in that pause.
+/// A node pauses after each response about another node's guests. A second engine changes shortly
+/// before each action, so that the action completes during that pause.
 #[test]
 fn the_list_shows_an_action_as_soon_as_it_is_answered() {
     let (docker, podman) = (Dockerd::with(&["web"]), Dockerd::with(&["db"]));
@@ -110,7 +110,8 @@ fn a_restart_whose_answer_is_lost_happens_once() {
         until("it is missed", LATER, || fleet[0].state_of("pve-2"), |state| state == "down");
         dockerd.hold("web", false);
         fleet[1].resume();
-        // Whether the first command still gets its answer depends on how soon the two nodes meet again.
+        // Whether the first command still gets its response depends on how soon the two nodes
+        // reconnect.
         assert!([0, 5].contains(&asking.join().unwrap().code));
     });
     fleet.all_see_all();
@@ -147,7 +148,7 @@ fn a_user_who_may_power_one_guest_sees_and_touches_that_one_only() {
     .exits(0);
     let token = run(&fleet[0], "token create t --user ada --scope all").exits(0).stdout;
     fleet.converged();
-    // The right is on the name, and stays when the container is made anew.
+    // The permission is tied to the name, so it survives recreating the container.
     let old = shows(&fleet[0], "web", Value::is_object);
     dockerd.make("web", json!({}));
     shows(&fleet[0], "web", |web| web["id"] != old["id"]);

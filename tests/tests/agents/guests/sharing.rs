@@ -1,4 +1,4 @@
-//! What other nodes know of a node's guests, while it lives and when it is dead.
+//! What other nodes know about a node's guests, while it is up and after it has failed.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -95,7 +95,7 @@ fn guests_that_nobody_alive_knows_are_told_as_not_known() {
 fn a_node_that_stops_leaves_its_last_change_with_its_keepers() {
     let dockerd = Dockerd::with(&["web"]);
     let mut fleet = Fleet::found_of(vec![Agent::named("pve-1"), dockerd.agent("pve-2")]);
-    // More changes than keepers are sent within half a minute.
+    // More changes than the inventory replicas are sent within half a minute.
     for state in ["paused", "running", "paused", "running", "paused", "running", "dead"] {
         dockerd.set("web", state);
         let own = || branch(&fleet[1], "pve-2")["guests"][0]["engine_state"].clone();
@@ -155,7 +155,7 @@ mod system {
         };
         keep(&fleet, first);
 
-        // Nobody has looked so far, so only the keepers know.
+        // No node has queried the guests yet, so only the replica holders know them.
         fleet.kill(&[0]);
         shows(&fleet[first[0]], "web", is_old);
         fleet.kill(&first[..2]);
@@ -165,7 +165,7 @@ mod system {
         shows(&fleet[next[2]], "web", is_old);
         run(&fleet[next[2]], "guest stop pve-1/web").exits(5).says(&["pve-1 does not answer"]);
 
-        // The keepers have it on their disks.
+        // The replica holders have the inventory on disk.
         fleet.kill(next);
         next.iter().for_each(|at| fleet[*at].restart());
         shows(&fleet[next[0]], "web", is_old);

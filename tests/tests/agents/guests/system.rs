@@ -1,4 +1,4 @@
-//! The pages of guests, in a browser on another node than theirs.
+//! The guest pages of the web UI, in a browser connected to a node other than the guests' own.
 
 use peerage_tests::Browser;
 use peerage_tests::browser::Look;
@@ -24,7 +24,7 @@ fn the_pages_follow_the_guests_and_steer_them() {
     browser.is_content();
 }
 
-/// Keeps a picture of the page, and checks it for barriers.
+/// Saves a screenshot of the page and checks its accessibility.
 fn looks_right(browser: &Browser, name: &str) {
     browser.picture(name);
     assert_eq!(browser.barriers(), [""; 0], "{name}");

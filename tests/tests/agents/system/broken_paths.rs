@@ -1,5 +1,5 @@
-//! Two nodes that cannot reach each other, while both reach a third: both stay alive, each is shown
-//! as reached through another node, and what they write arrives.
+//! Relaying: two nodes that reach each other only through a third stay alive, are shown as relayed,
+//! and exchange writes.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,10 +9,10 @@ use peerage_tests::patience::{LATER, eventually};
 use peerage_tests::{Agent, Fleet, Lab, Layout, Verdicts};
 use serde_json::{Value, json};
 
-/// For how long a broken path is looked at: dozens of probes of each node by each other one.
+/// How long a broken path is observed. Covers dozens of probes between each pair of nodes.
 const LASTS: Duration = Duration::from_secs(20);
 
-/// How soon a write must arrive by the longer way: long before sessions would carry it.
+/// Maximum latency of a relayed write, well below the anti-entropy interval.
 const PROMPTLY: Duration = Duration::from_secs(2);
 
 #[test]
@@ -25,13 +25,13 @@ fn two_of_five_nodes_apart_are_reached_through_another() {
     goes_round(5, Trouble::Apart(0, 4), &[(0, 4), (4, 0)]);
 }
 
-/// Either end needs the other's packets to use a connection, so the path is broken for both.
+/// A connection needs packets in both directions, so the path is broken for both ends.
 #[test]
 fn a_path_that_carries_one_way_only_is_gone_round_both_ways() {
     goes_round(3, Trouble::OneWay { from: 0, to: 1 }, &[(0, 1), (1, 0)]);
 }
 
-/// Breaks the path of a pair, and looks at it for a while.
+/// Injects a network fault and asserts that the given pairs use a relay until it is healed.
 #[track_caller]
 fn goes_round(nodes: usize, trouble: Trouble, pair: &[(usize, usize)]) {
     let Some(mut lab) = Lab::built(Layout::of(nodes)) else { return };
@@ -85,7 +85,7 @@ fn goes_round(nodes: usize, trouble: Trouble, pair: &[(usize, usize)]) {
     fleet.converged();
 }
 
-/// A member as an agent sees it.
+/// Returns the agent's member list entry for `name`.
 fn member(agent: &Agent, name: &str) -> Value {
     let members = agent.members();
     members.into_iter().find(|member| member["name"] == name).unwrap_or_default()

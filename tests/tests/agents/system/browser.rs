@@ -1,4 +1,4 @@
-//! The pages in a real browser, as people use them.
+//! End-to-end tests of the web UI in a real browser.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,8 @@ use peerage_tests::patience::{LATER, SOON, until};
 use peerage_tests::{Agent, Browser, Fleet};
 use serde_json::json;
 
-/// The pages of a member. The first six are looked at in every way also where time is short.
+/// Names and paths of a member's web UI pages. The first six are checked in every display mode,
+/// even in a short run.
 const PAGES: [(&str, &str); 36] = [
     ("summary", "/"),
     ("nodes", "/nodes"),
@@ -48,7 +49,7 @@ const PAGES: [(&str, &str); 36] = [
     ("for-programs", "/api"),
 ];
 
-/// What a name or a value may be that a person or a peer gives.
+/// An XSS payload, used for names and values that a user or peer controls.
 const HOSTILE: &str = "<script>document.title='owned'</script>\"'><img src=x onerror=alert(1)>";
 
 const PASSWORD: &str = "violet tram under cheese";
@@ -69,7 +70,7 @@ fn two_fresh_hosts_become_one_data_center_by_clicking() {
 
     browser.sign_in(&second);
     browser.shows("h1", "pve-2 stands alone");
-    // Pasting it is enough to read it.
+    // Pasting the token submits it for inspection.
     browser.run(&format!(
         "const field = document.getElementById('token'); field.value = '{token}';
          field.dispatchEvent(new ClipboardEvent('paste', {{bubbles: true}}));"
@@ -105,7 +106,7 @@ fn a_host_that_would_not_be_let_in_learns_why_before_it_joins() {
     browser.picture("join-checked-plain");
 }
 
-/// A Data Center in which there is something on every page.
+/// Starts a cluster with content for every page.
 fn furnished() -> Fleet {
     let fleet = Fleet::found(3);
     fleet[0].set("storages/nas1", json!({"server": "192.0.2.90", "options": {"vers": 4}}));
@@ -154,7 +155,8 @@ fn every_page_is_whole_in_every_look_and_hinders_nobody() {
     assert!(pictures().join("summary-dark.png").exists());
 }
 
-/// What is wrong with a page for whoever looks at it so.
+/// Returns the XSS, layout and accessibility problems of the current page in the given display
+/// mode.
 fn faults_of(browser: &Browser, look: Look) -> Vec<String> {
     let mut faults = Vec::new();
     if browser.run("return document.title") == "owned" {
@@ -165,7 +167,7 @@ fn faults_of(browser: &Browser, look: Look) -> Vec<String> {
     if widths.as_i64() > Some(0) {
         faults.push(format!("it scrolls sideways by {widths} pixels"));
     }
-    // Without scripts nothing more can be asked of the page.
+    // The remaining checks need JavaScript.
     if look != Look::NoScript {
         faults.extend(Some(small_targets(browser)).filter(|targets| !targets.is_empty()));
         faults.extend(browser.barriers());
@@ -173,8 +175,8 @@ fn faults_of(browser: &Browser, look: Look) -> Vec<String> {
     faults
 }
 
-/// What one clicks on and is smaller than 24 pixels (WCAG 2.2, success criterion 2.5.8), but for links in
-/// text.
+/// Returns the click targets smaller than 24 pixels (WCAG 2.2, success criterion 2.5.8), except
+/// inline links.
 fn small_targets(browser: &Browser) -> String {
     let found = browser.run(
         "return [...document.querySelectorAll('button, summary, select, input:not([type=hidden])')]
@@ -215,7 +217,8 @@ fn a_change_elsewhere_shows_at_once_and_disturbs_nobody_who_types() {
     let more = nodes().unwrap_or_default().saturating_sub(before.unwrap_or_default());
     assert!(more < 80, "the page has grown by {more} elements");
 
-    // What was typed and taken back again follows others; what is typed still is told of them.
+    // A field that was typed in and then restored follows remote changes. A field with pending
+    // input shows a warning.
     browser.fill("[id='field-share']", "round-9");
     fleet[1].set("storages/nas1", json!({"server": "192.0.2.55", "share": "theirs"}));
     browser.shows(".overtaken", "Somebody has changed this field");
@@ -238,7 +241,7 @@ fn a_change_is_shown_before_it_is_made_and_can_be_undone_after() {
     let diff = browser.shows(".diff", "192.0.2.7");
     assert!(diff.contains("192.0.2.91") && !diff.contains("options"), "{diff}");
     assert_eq!(fleet[0].fields("storages/nas1")["server"], "192.0.2.91", "nothing is written yet");
-    // Somebody else changes another field meanwhile: that is not lost.
+    // A concurrent change to another field must not be lost.
     fleet[1].set("storages/nas1", json!({"share": "media"}));
     until("it is here", SOON, || fleet[0].fields("storages/nas1"), |f| f["share"] == "media");
     browser.click("button[name='seen']");
@@ -250,7 +253,7 @@ fn a_change_is_shown_before_it_is_made_and_can_be_undone_after() {
     let server = || fleet[2].fields("storages/nas1")["server"].clone();
     until("it is undone", SOON, server, |server| server == "192.0.2.91");
 
-    // The same without scripts.
+    // Repeat without JavaScript.
     browser.look(Look::NoScript);
     browser.open("/settings/storages/nas1");
     browser.fill("[id='field-server']", "192.0.2.8");
@@ -266,10 +269,10 @@ fn a_change_is_shown_before_it_is_made_and_can_be_undone_after() {
 #[test]
 fn a_node_that_is_gone_is_said_to_be_so_and_is_followed_again_when_it_is_back() {
     let mut fleet = Fleet::found(2);
-    // From its second start on an agent of these tests has the same ports.
+    // A test agent keeps the same ports from its second start on.
     fleet[0].stop();
     fleet[0].restart();
-    // The session of a user lasts longer than the agent, unlike that of a sign-in link.
+    // A user's session survives an agent restart, unlike a session from a sign-in link.
     let mut browser = Browser::start();
     fleet[0].cli_with(&["user", "add", "ada", "--password-stdin"], PASSWORD).exits(0);
     fleet[0]
@@ -288,7 +291,7 @@ fn a_node_that_is_gone_is_said_to_be_so_and_is_followed_again_when_it_is_back() 
     fleet[0].restart();
     fleet[1].set("dns", json!({"servers": 3}));
     browser.shows_within(LATER, "#live", "live");
-    // The browser has complained about the connections that broke, and rightly so.
+    // Discard the expected console errors about broken connections.
     drop(browser.complaints());
     browser.shows_within(LATER, ".ev", "dns: servers");
 }
@@ -323,7 +326,7 @@ fn who_may_only_look_finds_no_buttons_and_loses_the_page_with_the_right() {
     );
     assert_eq!(refused, 403);
     drop(browser.complaints());
-    // Her rights end while the page is open.
+    // Disable the user while the page is open.
     browser.open("/settings");
     browser.shows("main", "storages/nas1");
     fleet[1].cli(&["user", "disable", "ada"]).exits(0);
@@ -343,7 +346,7 @@ fn an_administrator_sees_the_pages_as_another_user_and_changes_nothing_so() {
     assert_eq!(browser.count("main form.panel button"), 0);
     browser.picture("as-ada-plain");
     browser.click(".banner button");
-    // A page that is opened before the click's answer is here would call the click off.
+    // Navigating before the response arrives would cancel the form submission.
     until("the banner is gone", SOON, || browser.count(".banner"), |banners| *banners == 0);
     browser.open("/settings/storages/nas1");
     assert!(browser.count("main form.panel button") > 0);
@@ -366,7 +369,7 @@ fn everything_is_reached_by_the_keyboard_alone() {
     browser.click(".tree li li a");
     browser.type_into(".tree [aria-current]", "\u{e015}");
     assert_eq!(focused(), "pve-2", "an arrow leads on in the tree");
-    // Each thing that has the focus shows it.
+    // Every focused element has a visible focus indicator.
     let hidden = browser.run(
         "return [...document.querySelectorAll('a, button, input, summary')]
             .filter((stop) => stop.checkVisibility())
@@ -382,7 +385,7 @@ fn two_edits_that_contradict_each_other_are_settled_by_clicking() {
     let mut fleet = Fleet::found(2);
     fleet[0].set("storages/nas1", json!({"server": "192.0.2.90", "share": "media"}));
     fleet.converged();
-    // Each of the two writes while the other is away.
+    // Each node writes while the other is stopped.
     fleet[1].stop();
     fleet[0].set("storages/nas1", json!({"server": "192.0.2.91"}));
     fleet[0].stop();
@@ -400,7 +403,7 @@ fn two_edits_that_contradict_each_other_are_settled_by_clicking() {
     browser.click(".foot .btn.primary");
     browser.shows("[role=alert]", "Nothing is chosen");
     assert_eq!(browser.count(".sides"), 1, "nothing is chosen for anybody");
-    // Typing another value chooses it.
+    // Typing another value selects it.
     browser.fill(".neither .mono", "192.0.2.93");
     browser.click(".foot .btn.primary");
     browser.shows("main", "There is no conflict");
@@ -438,7 +441,7 @@ fn a_browser_that_trusts_one_root_opens_all_nodes_also_during_a_rotation() {
         let pem = ca["pem"].as_str().unwrap();
         pem[pem.rfind("-----BEGIN").unwrap()..].to_owned()
     };
-    // Each look takes a new browser, which has no connection or verdict from before.
+    // Each check uses a new browser, without cached connections or certificate decisions.
     let expect = |roots: &[&str], warning: Option<&str>| {
         let mut browser = Browser::trusting(roots);
         for agent in fleet.iter() {

@@ -1,5 +1,4 @@
-//! Ten agents, each on a host of its own: the nodes that are cut off are called down, and no
-//! others.
+//! Failure detection with ten agents on separate hosts: only disconnected nodes are declared down.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,16 +9,16 @@ use peerage_tests::patience::{LATER, SOON};
 use peerage_tests::soak::lasting;
 use peerage_tests::{Fleet, Lab, Layout, Verdicts};
 
-/// How many hosts there are.
+/// Number of hosts.
 const NODES: usize = 10;
 
-/// The longest freeze that counts as one second.
+/// Maximum duration of a freeze that still counts as one second.
 const FREEZE_MAX: Duration = Duration::from_millis(1_050);
 
-/// How long a verdict may still be on its way when its cause is over.
+/// How long a state change may still arrive after its cause has ended.
 const AFTERMATH: Duration = Duration::from_secs(5);
 
-/// How often verdicts are read: agents keep a bounded number.
+/// Polling interval for state changes, since agents keep only a bounded number of events.
 const READ_EVERY: Duration = Duration::from_secs(5);
 
 #[test]
@@ -73,7 +72,7 @@ fn nobody_is_called_down_while_a_host_is_frozen_for_a_second() {
         let frozen = &fleet[[2, 8][freezes.remaining() - 1]];
         let mut verdicts = Verdicts::from_now(&fleet);
         let is_short = freezes.run(|| frozen.pause(), || frozen.resume());
-        // The frozen node, too, may take its own lateness for that of the others.
+        // The frozen node could also blame its own delay on its peers.
         thread::sleep(AFTERMATH);
         if is_short {
             verdicts.nobody_is_down(&fleet);

@@ -1,4 +1,4 @@
-//! Users of a host who cost the others nothing, whatever they do at the socket.
+//! Per-user limits on the Unix socket: one local user cannot starve the others.
 
 use std::time::{Duration, Instant};
 
@@ -6,10 +6,11 @@ use peerage_tests::patience::{SOON, eventually};
 use peerage_tests::users::{User, first_line, open_agent};
 use serde_json::json;
 
-/// More than ten times what the bench shows (`--rows users`), which is little for a busy machine.
+/// Response time limit. Over ten times the benchmark result (`--rows users`), to allow for a loaded
+/// machine.
 const ANSWERS_WITHIN: Duration = Duration::from_millis(500);
 
-/// Five users with 128 idle connections each once held all places, and root got none.
+/// Five users with 128 idle connections each must not occupy all slots.
 #[test]
 fn users_with_idle_connections_lock_out_neither_root_nor_another_user() {
     let Some(agent) = open_agent() else { return };
@@ -25,15 +26,15 @@ fn users_with_idle_connections_lock_out_neither_root_nor_another_user() {
     }
     agent.cli(&["status"]).exits(0);
 
-    // A user with too many connections is told so, once the agent has given up those that said
-    // nothing.
+    // A user over the connection limit gets an error response, once the agent has dropped the
+    // silent connections.
     let refused = eventually("it is answered", SOON, || users[0].get(&agent, "status"));
     assert_eq!((refused.status, &refused.body["code"]), (503, &json!("busy")), "{refused:?}");
     let said = users[0].cli(&agent, &["status"]).exits(1);
     said.says(&["you have 96 connections", "close some", "try again"]);
 }
 
-/// One user once took all of the 128 streams.
+/// One user must not be able to take all 128 streams.
 #[test]
 fn a_user_who_follows_much_leaves_streams_to_the_others() {
     let Some(agent) = open_agent() else { return };

@@ -1,4 +1,4 @@
-//! The lab itself: that hosts reach each other, and do not where something is in the way.
+//! Self-tests of the network lab: connectivity and fault injection.
 
 use std::io;
 use std::net::{IpAddr, UdpSocket};
@@ -8,10 +8,10 @@ use peerage_tests::netlab::{Families, Trouble};
 use peerage_tests::patience::{SOON, until};
 use peerage_tests::{Lab, Layout};
 
-/// How long a packet is waited for. Nothing but this machine is between two hosts.
+/// Receive timeout for a packet. All hosts are on this machine.
 const ARRIVES: Duration = Duration::from_millis(300);
 
-/// How many packets are sent to measure which share of them is lost.
+/// Number of packets sent to measure the loss rate.
 const PACKETS: usize = 2_000;
 
 #[test]
@@ -26,7 +26,7 @@ fn hosts_reach_each_other_on_every_network_and_in_both_families() {
     assert!(passes(&lab, 0, lab.addresses(1)[0]));
 }
 
-/// Hosts of a large lab are told where their neighbours are, and told anew when one moves.
+/// Large labs use static neighbour entries, which must be updated when a host is renumbered.
 #[test]
 fn hosts_of_a_large_lab_reach_each_other_also_where_one_has_moved() {
     let Some(mut lab) = Lab::built(Layout::of(48)) else { return };
@@ -107,23 +107,23 @@ fn a_cable_is_pulled_and_put_back_and_addresses_change() {
     }
 }
 
-/// Waits until packets of a host arrive again. A host that was told that a neighbour is not there
-/// asks for it only once a second.
+/// Waits until packets from host `from` arrive again. After a failed neighbour lookup, a host
+/// retries only once per second.
 #[track_caller]
 fn passes_again(lab: &Lab, from: usize, to: IpAddr) {
     until(&format!("a packet arrives at {to}"), SOON, || passes(lab, from, to), |passes| *passes);
 }
 
-/// Whether a packet of a host arrives at an address of another one.
+/// Returns whether a packet from host `from` arrives at `to`.
 fn passes(lab: &Lab, from: usize, to: IpAddr) -> bool {
     arrivals(lab, from, to, 1).is_ok_and(|arrived| arrived == 1)
 }
 
-/// How many of so many packets of a host arrive at an address, whoever has it.
+/// Sends `packets` packets from host `from` to `to`, and returns how many arrive.
 fn arrivals(lab: &Lab, from: usize, to: IpAddr, packets: usize) -> io::Result<usize> {
     let anywhere = if to.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" };
     let owner = (0..lab.hosts()).find(|host| lab.addresses(*host).contains(&to));
-    // Without an owner packets end nowhere, and any inbox stays empty.
+    // If no host has the address, nothing is delivered, so any receiving socket will do.
     let inbox = lab.host(owner.unwrap_or(from)).within(|| UdpSocket::bind(anywhere))?;
     inbox.set_read_timeout(Some(ARRIVES))?;
     let outbox = lab.host(from).within(|| UdpSocket::bind(anywhere))?;
@@ -131,7 +131,7 @@ fn arrivals(lab: &Lab, from: usize, to: IpAddr, packets: usize) -> io::Result<us
     let mut arrived = 0;
     for sent in 1..=packets {
         outbox.send_to(b"packet", (to, port))?;
-        // Few are on the way at a time, so that none is lost for want of room.
+        // Limit the packets in flight, so that none is lost to a full socket buffer.
         if sent % 50 == 0 || sent == packets {
             while arrived < sent && inbox.recv(&mut [0; 16]).is_ok() {
                 arrived += 1;

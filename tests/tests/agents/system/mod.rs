@@ -1,4 +1,4 @@
-//! Topics whose tests all need root, a tool or a long wait.
+//! Modules whose tests all need root, an external tool or a long wait.
 
 mod broken_paths;
 mod browser;

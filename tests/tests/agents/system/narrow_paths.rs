@@ -1,9 +1,8 @@
-//! Paths that take small packets and lose all large ones: a tunnel was put on the way, or an MTU was
-//! set, and QUIC cannot make its packets smaller than 1,200 bytes.
+//! MTU black holes: paths that pass small packets and drop large ones, e.g. through a tunnel. QUIC
+//! cannot reduce its packet size below 1,200 bytes.
 //!
-//! Such a member was once called down, though it answered, since small messages travelled in the
-//! packets of large ones. Or it was shown alive, while no setting arrived there, and nothing said
-//! so.
+//! Such a member must not be declared down just because small messages share packets with large
+//! ones. Nor may it silently appear healthy while no settings reach it.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -13,16 +12,16 @@ use peerage_tests::patience::{LATER, eventually, until};
 use peerage_tests::{Agent, Fleet, Lab, Layout, Verdicts};
 use serde_json::{Value, json};
 
-/// Less than the smallest full packet of QUIC (1,200 bytes of UDP), and more than what the failure
-/// detector sends between few members. Where it has much to tell, its datagrams have up to 1,100
-/// bytes, and such a one does not pass.
+/// An MTU, in bytes, below QUIC's minimum (1,200 bytes of UDP) but above the failure detector's
+/// datagrams in a small cluster. With many updates to gossip, those grow to 1,100 bytes and no
+/// longer pass.
 const NARROW_BYTES: u32 = 1100;
 const USUAL_BYTES: u32 = 1500;
 
-/// How soon a narrow path must be shown. It takes some 10 s.
+/// Timeout for detecting a black hole, which takes about 10 s.
 const SHOWN: Duration = Duration::from_secs(60);
 
-/// For how long a link that loses packets is looked at.
+/// How long a lossy link is observed.
 const LASTS: Duration = Duration::from_secs(20);
 
 #[test]
@@ -39,7 +38,7 @@ fn a_member_to_which_nothing_large_gets_through_is_alive_and_shown_so_until_it_d
     let said = row["message"].as_str().unwrap();
     assert!(said.contains("see to the MTU of the way there"), "{row}");
     assert_ne!(fleet[1].fields("a/big"), big);
-    // A person who asks another node is told, too, and so is a person who waits for a write.
+    // The problem is also reported on other nodes, and to a client that waits for a write.
     let told = until(
         "pve-3 shows it",
         LATER,
@@ -53,7 +52,7 @@ fn a_member_to_which_nothing_large_gets_through_is_alive_and_shown_so_until_it_d
     assert!(told["message"].as_str().unwrap().contains("bulk: "), "{told}");
     let notices = &fleet[0].status()["notices"];
     assert!(notices.as_array().unwrap().iter().any(|one| one["kind"] == "bulk"), "{notices}");
-    // A small write passes, and so does its receipt.
+    // A small write and its acknowledgement get through.
     fleet[0].cli(&["settings", "set", "a/b", "x=1", "--wait", "all", "--timeout", "20s"]).exits(0);
     let large = format!("x={}", "y".repeat(2_000));
     let waited =
@@ -105,7 +104,7 @@ fn a_member_that_has_a_wider_path_is_reached_by_that() {
     fleet[0].set("a/big", big.clone());
 
     fleet.all_read("a/big", &big);
-    // The third node may have brought the document meanwhile, so the link itself is checked.
+    // The third node may have relayed the document, so check the link itself.
     eventually("it is reached by the wider path", SHOWN, || {
         let row = member(&fleet[0], "pve-2");
         let link = row["link"].as_str().unwrap_or_default();
@@ -117,7 +116,7 @@ fn a_member_that_has_a_wider_path_is_reached_by_that() {
     verdicts.nobody_is_down(&fleet);
 }
 
-/// This link loses packets of any size, which must not be taken for a narrow path.
+/// Packet loss that is independent of size must not be mistaken for a black hole.
 #[test]
 fn a_link_that_loses_a_quarter_of_all_packets_is_not_shown_as_narrow() {
     let Some(mut lab) = Lab::built(Layout::of(3)) else { return };
@@ -144,7 +143,7 @@ fn large(bytes: usize) -> Value {
     json!({ "x": "y".repeat(bytes) })
 }
 
-/// Waits until a member is shown alive, and as one to which nothing large gets through.
+/// Waits until the member is reported as behind a black hole, and asserts that it is alive.
 #[track_caller]
 fn shown(agent: &Agent, name: &str) -> Value {
     let row = eventually("it is shown", SHOWN, || {
@@ -162,7 +161,7 @@ fn shown(agent: &Agent, name: &str) -> Value {
     row
 }
 
-/// A member as an agent sees it.
+/// Returns the agent's member list entry for `name`.
 fn member(agent: &Agent, name: &str) -> Value {
     let members = agent.members();
     members.into_iter().find(|member| member["name"] == name).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! Networks that fall apart: every side goes on, and all is one again with nobody's help.
+//! Network partitions: every side keeps working, and the cluster heals automatically.
 
 use std::thread;
 use std::time::Duration;
@@ -23,20 +23,21 @@ fn three_sides_go_on_apart_and_are_one_again() {
     splits_and_heals(&[&[0, 1, 2], &[3, 4, 5], &[6, 7, 8]]);
 }
 
-/// No node forgets members that it met long ago, and the member that invited them is not needed to
-/// find them. In the long form the split outlasts every timeout of the mesh.
+/// Nodes never forget a member's address, and reconnect without the member that invited them. In
+/// the long run, the partition outlasts every mesh timeout.
 #[test]
 fn a_long_split_heals_without_the_founder_whom_all_had_joined_by() {
     let Some(mut lab) = Lab::built(Layout::of(6)) else { return };
     let mut fleet = Fleet::found_in(&lab);
     lab.partition(&[&[0, 1, 2], &[3, 4, 5]]);
     each_side_is_alone(&fleet, &[&[0, 1, 2], &[3, 4, 5]]);
-    // The founder is destroyed: its process and its disk are gone.
+    // Destroy the first node, both its process and its disk.
     fleet.kill(&[0]);
     drop(fleet.take(0));
     let sides: [&[usize]; 2] = [&[0, 1], &[2, 3, 4]];
     each_side_is_alone(&fleet, &sides);
-    // Two of six cannot tell who is gone. This node may suspect that it is cut off itself, or not.
+    // Two of six nodes cannot know which side failed. This node may or may not consider itself
+    // isolated.
     fleet[0].cli(&["remove", "pve-1"]).exits(4).says(&["this node reaches", "--force"]);
     fleet[0].cli(&["remove", "pve-1", "--force"]).exits(0);
     fleet[0].set("split/one", json!({"by": "pve-2"}));
@@ -52,7 +53,7 @@ fn a_long_split_heals_without_the_founder_whom_all_had_joined_by() {
     fleet.converged();
 }
 
-/// Splits a fleet, writes on every side, and heals.
+/// Partitions a cluster, writes on every side, then heals it and checks convergence.
 #[track_caller]
 fn splits_and_heals(sides: &[&[usize]]) {
     let nodes = sides.iter().map(|side| side.len()).sum();
@@ -67,7 +68,7 @@ fn splits_and_heals(sides: &[&[usize]]) {
     for (at, side) in sides.iter().enumerate() {
         let writer = &fleet[side[side.len() - 1]];
         writer.set(&format!("split/{at}"), json!({"side": at}));
-        // Every side writes a field of its own in one document.
+        // Each side writes a different field of a shared document.
         writer.set("split/both", json!({format!("side-{at}"): at}));
         both[format!("side-{at}")] = json!(at);
         for &node in *side {
@@ -92,7 +93,7 @@ fn splits_and_heals(sides: &[&[usize]]) {
     fleet.converged();
 }
 
-/// Waits until every node sees its own side alive and everybody else down.
+/// Waits until every node sees its own side as alive and all others as down.
 #[track_caller]
 fn each_side_is_alone(fleet: &[Agent], sides: &[&[usize]]) {
     for side in sides {

@@ -1,4 +1,4 @@
-//! Nodes whose links are DNS names, and nodes that do not know where others find them.
+//! Nodes that advertise DNS names, and nodes that advertise a wrong address.
 
 use std::fs;
 use std::net::IpAddr;
@@ -9,16 +9,16 @@ use peerage_tests::patience::{LATER, eventually};
 use peerage_tests::{Agent, Lab, Layout};
 use serde_json::{Value, json};
 
-/// The rules of a host that begins no connection over the mesh any more, and answers those of other
-/// hosts: as behind a router, or where only some addresses are let out.
+/// nftables rules that block new outgoing mesh connections but allow incoming ones, as behind a
+/// router or an egress filter.
 const ONLY_ANSWERS: &str = "table inet quiet {\nchain out {\ntype filter hook output priority 0; \
                             policy accept;\nudp dport 4747 ct state new drop\n}\n}\n";
 
-/// The rules of a host that takes in nothing but answers.
+/// nftables rules that block all new incoming UDP flows.
 const TAKES_ANSWERS: &str = "table inet closed {\nchain in {\ntype filter hook input priority 0; \
                              policy accept;\nmeta l4proto udp ct state new drop\n}\n}\n";
 
-/// An address that leads nowhere.
+/// An unreachable address.
 const NOWHERE: &str = "10.99.99.99";
 
 #[test]
@@ -39,7 +39,7 @@ fn a_node_told_of_by_a_name_joins_is_reached_and_is_found_where_its_name_leads_l
     two.join(&token).expect("it finds the seed by its name, and is found by its own");
     assert!(!two.log().contains("does not resolve"), "{}", two.log());
 
-    // From here on others can find the second node, and it can find nobody.
+    // From now on the second node accepts connections but cannot dial.
     lab.host(1).nft(ONLY_ANSWERS).unwrap();
     three.join(&token).expect("a third node joins by the name of the first");
 
@@ -88,7 +88,7 @@ fn a_joiner_that_tells_no_good_address_is_found_where_it_was_seen() {
     }
     let shown = three.cli(&["links", "pve-2"]).exits(0);
     assert!(shown.stdout.contains(&seen), "{}", shown.stdout);
-    // Join Information of another member names that address, too, behind those that the node told.
+    // Another member's Join Information lists the observed address too, after the advertised ones.
     let token = three.invite(json!({}));
     let inspected = three.client().post("inspect", &json!({ "token": token })).unwrap();
     let id = member(&three, "pve-2")["id"].clone();
@@ -96,7 +96,7 @@ fn a_joiner_that_tells_no_good_address_is_found_where_it_was_seen() {
     let seed = seeds.iter().find(|seed| seed["id"] == id).expect("it is alive, so it is a seed");
     let addresses = seed["addresses"].as_array().unwrap();
     assert!(addresses.contains(&json!(seen)), "{seed}");
-    // New addresses of its own do not replace the one at which it was seen.
+    // Newly advertised addresses do not replace the observed one.
     two.cli(&["links", "set", "10.99.99.98"]).exits(0);
     eventually("the others hear of its links", LATER, || {
         let member = member(&three, "pve-2");
@@ -131,8 +131,8 @@ fn a_name_that_does_not_resolve_is_said_on_each_side() {
 
     refused.says(&["pve-1.lab.test:4747", "pve-1.lab.test does not resolve", "/etc/hosts"]);
 
-    // The joiner finds the seed's name now. The seed does not find the joiner's, whose host takes
-    // in nothing but answers.
+    // Now the joiner resolves the seed's name. The seed cannot resolve the joiner's, and the
+    // joiner's firewall blocks incoming connections.
     unknown.lead(&[("pve-1.lab.test", v4(&lab, 0))]);
     lab.host(1).nft(TAKES_ANSWERS).unwrap();
     let source = format!("{}:4747", v4(&lab, 1));
@@ -145,7 +145,7 @@ fn a_name_that_does_not_resolve_is_said_on_each_side() {
     });
 }
 
-/// What hosts of a lab take for `/etc/hosts`.
+/// A replacement for `/etc/hosts` on lab hosts.
 struct Names {
     _folder: tempfile::TempDir,
     file: PathBuf,
@@ -160,10 +160,10 @@ impl Names {
         names
     }
 
-    /// Lets these names lead to these addresses, and no others anywhere.
+    /// Replaces all entries with these names and addresses.
     fn lead(&self, names: &[(&str, IpAddr)]) {
         let lines = names.iter().map(|(name, ip)| format!("{ip} {name}\n"));
-        // Into the file that is mounted, not in place of it.
+        // Write in place, because the file is bind-mounted.
         fs::write(&self.file, lines.collect::<String>())
             .expect("a file of the test can be written");
     }
@@ -177,9 +177,10 @@ fn v4(lab: &Lab, host: usize) -> IpAddr {
     lab.addresses(host)[0]
 }
 
-/// Waits until an agent is connected with a member at this address, and the member is alive. A member under
-/// [`ONLY_ANSWERS`] is connected only once the agent has found it. The member's own dial gets through from then on, too,
-/// and may be the connection that stays.
+/// Waits until the agent is connected to the member at `ip` and the member is alive.
+///
+/// A member under [`ONLY_ANSWERS`] connects only after the agent has dialled it. From then on its
+/// own dial also gets through, and may be the connection that is kept.
 #[track_caller]
 fn reaches(agent: &Agent, name: &str, ip: IpAddr) {
     let at = json!(format!("{ip}:4747"));
@@ -194,7 +195,7 @@ fn reaches(agent: &Agent, name: &str, ip: IpAddr) {
     });
 }
 
-/// A member as an agent sees it.
+/// Returns the agent's member list entry for `name`.
 fn member(agent: &Agent, name: &str) -> Value {
     let members = agent.members();
     members.into_iter().find(|member| member["name"] == name).unwrap_or_default()

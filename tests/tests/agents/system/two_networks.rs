@@ -1,5 +1,4 @@
-//! Hosts with several addresses: traffic takes the best link that works, and nodes are found at
-//! addresses that change.
+//! Multihomed hosts: failover to the best working link, and address changes.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -9,7 +8,7 @@ use peerage_tests::patience::{LATER, eventually};
 use peerage_tests::{Agent, Fleet, Lab, Layout, Verdicts};
 use serde_json::{Value, json};
 
-/// How soon a write arrives after the link that it would have taken was cut.
+/// Maximum latency of a write after its preferred link is cut.
 const MOVES_WITHIN: Duration = Duration::from_secs(15);
 
 #[test]
@@ -96,8 +95,8 @@ fn a_node_that_comes_back_with_another_address_is_found() {
     all_reach_one_of(&fleet, "pve-3", &lab.addresses(2), LATER);
 }
 
-/// Each node that moved still knows where the other two are, though neither of those knows where it
-/// is.
+/// Each renumbered node still knows the addresses of the two unchanged nodes, although they do not
+/// know its new one.
 #[test]
 fn a_node_and_half_of_its_peers_come_back_with_other_addresses() {
     let Some(mut lab) = Lab::built(Layout::of(4)) else { return };
@@ -143,8 +142,8 @@ fn a_node_without_ipv4_is_reached_by_those_that_have_both() {
     all_reach_one_of(&fleet, "pve-4", &["fd77::99".parse().unwrap()], LATER);
 }
 
-/// Hypervisors have the same addresses on their bridges. The joiner was told that "the host at
-/// 10.10.1.1 is node X, not the one that was dialled", where X was the joiner itself.
+/// Hypervisors often have identical bridge addresses. The error must say that the address is the
+/// joiner's own, instead of naming the joiner as an unexpected remote node.
 #[test]
 fn an_address_that_the_joiner_has_itself_is_said_to_be_its_own() {
     let Some(lab) = Lab::built(Layout::of(2).families(Families::V4)) else { return };
@@ -167,8 +166,8 @@ fn an_address_that_the_joiner_has_itself_is_said_to_be_its_own() {
     assert!(!refused.stderr.contains(&me), "{}", refused.stderr);
 }
 
-/// QUIC needs packets of 1,228 bytes. Over a tunnel that takes only smaller ones ping works, and
-/// the joiner was once told that the seed is silent, although the kernel knew the size.
+/// QUIC needs an MTU of 1,228 bytes. With a smaller one ping still works, so the error must report
+/// the MTU known to the kernel instead of a silent seed.
 #[test]
 fn a_path_that_takes_no_packets_of_quic_is_said_to_be_too_narrow() {
     let Some(lab) = Lab::built(Layout::of(2).families(Families::V4)) else { return };
@@ -185,14 +184,14 @@ fn a_path_that_takes_no_packets_of_quic_is_said_to_be_too_narrow() {
     joiner.join(&token).expect("that is just enough");
 }
 
-/// An agent that tells its addresses in the order of the networks.
+/// Returns an agent that advertises its addresses in the order of the lab's networks.
 fn advertised(lab: &Lab, host: usize) -> Agent {
     let addresses = lab.addresses(host).iter().map(ToString::to_string).collect::<Vec<_>>();
     let flags = addresses.iter().flat_map(|address| ["--advertise", address]).collect::<Vec<_>>();
     lab.agent(host).args(&flags)
 }
 
-/// Waits until every other agent reaches a member directly at this address.
+/// Waits until every other agent is directly connected to the member at `address`.
 #[track_caller]
 fn all_reach(fleet: &[Agent], name: &str, address: IpAddr, bound: Duration) {
     all_reach_one_of(fleet, name, &[address], bound);
@@ -218,19 +217,19 @@ fn arrives(agent: &Agent, path: &str, bound: Duration) {
     });
 }
 
-/// A member as an agent sees it.
+/// Returns the agent's member list entry for `name`.
 fn member(agent: &Agent, name: &str) -> Value {
     let members = agent.members();
     members.into_iter().find(|member| member["name"] == name).unwrap_or_default()
 }
 
-/// The host that an agent of a lab runs on.
+/// Returns the index of the lab host that the agent runs on.
 fn host_of(agent: &Agent) -> usize {
     let number: usize = agent.name().trim_start_matches("pve-").parse().expect("a number");
     number - 1
 }
 
-/// The address in `ADDRESS:PORT`.
+/// Returns the IP address of `ADDRESS:PORT`.
 fn ip_of(text: &str) -> IpAddr {
     let address: std::net::SocketAddr = text.parse().expect("agents write whole addresses");
     address.ip().to_canonical()

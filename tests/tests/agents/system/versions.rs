@@ -1,4 +1,4 @@
-//! Agents of two versions in one Data Center: the binary that is tested beside an older one.
+//! Mixed-version clusters: the binary under test together with an older release.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -12,14 +12,14 @@ use peerage_tests::patience::{LATER, SOON, until};
 use peerage_tests::{Agent, Client, Fleet, Verdicts, binary, missing};
 use serde_json::{Value, json};
 
-/// How many nodes are upgraded under way.
+/// Number of nodes in the rolling upgrade.
 const NODES: usize = 5;
 
-/// How many writes each node takes between two steps of an upgrade.
+/// Number of writes on each node between two upgrade steps.
 const WRITES: u64 = 10;
 
-/// How long a writer rests between two writes. Each write is an event on every node, and an agent
-/// keeps some thousand events, from which the test reads who was called down.
+/// Delay between writes. Each write is an event on every node, and an agent keeps only a few
+/// thousand events, which the test scans for nodes declared down.
 const REST: Duration = Duration::from_millis(50);
 
 #[test]
@@ -36,8 +36,8 @@ fn a_newer_node_founds_and_older_ones_join() {
     live_together([founder, second.of_binary(&old), third.of_binary(&old)]);
 }
 
-/// Each node in turn is stopped and started again with the new binary on its data, while all others
-/// are written to.
+/// Restarts each node in turn with the new binary on its existing data, while the others take
+/// writes.
 #[test]
 fn a_fleet_is_upgraded_node_by_node_while_it_is_written_to() {
     let old = old_binary();
@@ -87,7 +87,7 @@ fn a_fleet_is_upgraded_node_by_node_while_it_is_written_to() {
             let lost = (1..=*last).find(|i| !paths.contains(&*format!("by/{n}/{i}")));
             assert_eq!(lost, None, "what {} acknowledged, on {}", fleet[n].name(), agent.name());
         }
-        // What began while a node was away may end a moment later.
+        // A notice raised while a node was down may take a moment to clear.
         let notices = || agent.status()["notices"].clone();
         until("no notice is open", LATER, notices, |notices| *notices == json!([]));
     }
@@ -99,12 +99,13 @@ fn old_binary() -> PathBuf {
     binary::old().unwrap_or_else(|| missing("PEERAGE_OLD_BIN, the path that .ci/old prints"))
 }
 
-/// The agents of three nodes, of which the second and the third are of another version than the
-/// first: they join, and all that they do together is understood.
+/// Forms a cluster in which the first agent has a different version from the other two, and checks
+/// that all shared operations work.
 fn live_together(agents: [Agent; 3]) {
     let mut fleet = Fleet::start_of(agents.into());
     fleet[0].create(DATA_CENTER);
-    // The third one joins at a node of its own version, with what a node of the other one said.
+    // The third node joins through a seed of its own version, which passes on data from the other
+    // version.
     for (seed, joiner) in [(0, 1), (1, 2)] {
         let token = fleet[seed].invite(json!({}));
         fleet[joiner].cli(&["join", &token]).exits(0);
@@ -144,7 +145,7 @@ fn live_together(agents: [Agent; 3]) {
     fleet.all_see("db-2", &["left"], SOON);
 }
 
-/// Checks that all nodes show the same history of a document, of so many changes.
+/// Asserts that all nodes show the same history of `path`, with `changes` entries.
 fn same_history(fleet: &Fleet, path: &str, changes: usize) {
     fleet.converged();
     let history = |agent: &Agent| agent.client().get(&format!("history/{path}")).unwrap();
@@ -180,12 +181,12 @@ impl Writer {
         *written = i;
     }
 
-    /// Nothing is written to this node while the count is held.
+    /// Locks the write counter, which pauses writes to this node.
     fn hold(&self) -> MutexGuard<'_, u64> {
         self.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until more was written.
+    /// Waits for [`WRITES`] more writes.
     fn goes_on(&self) {
         let before = *self.hold();
         until("writes go on", LATER, || *self.hold(), |written| *written >= before + WRITES);
@@ -196,7 +197,7 @@ fn go_on(writers: &[Writer]) {
     writers.iter().for_each(Writer::goes_on);
 }
 
-/// Says that it is over, also where the test fails: else the writers would go on for ever.
+/// Sets the stop flag on drop, so that the writers also end if the test fails.
 struct OnDrop<'a>(&'a AtomicBool);
 
 impl Drop for OnDrop<'_> {

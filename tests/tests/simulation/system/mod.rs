@@ -1,4 +1,4 @@
-//! The long simulations.
+//! Long-running simulations.
 
 mod years;
 

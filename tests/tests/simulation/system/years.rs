@@ -1,9 +1,10 @@
-//! What must not grow with the years. The bench `scale` tells the same for ten of them (`--years 10`).
+//! State that must not grow over years of operation. The `scale` benchmark measures the same over
+//! ten years (`--years 10`).
 
 use peerage_tests::sim::years::Years;
 
-/// One field was written once after each restart of one agent. Each change named all writers that
-/// had ever written the field, so it grew by 54 bytes with every restart.
+/// Writes one field after each restart of one agent. If each change listed all past writers of the
+/// field, it would grow by 54 bytes per restart.
 #[test]
 fn ten_thousand_restarts_leave_nothing_behind() {
     let mut years = Years::new(3, 1);
@@ -27,8 +28,8 @@ fn ten_thousand_restarts_leave_nothing_behind() {
     }
 }
 
-/// Twenty nodes for a year: a restart of each every week, ten writes a day, one member replaced every
-/// month, one away for three months.
+/// Simulates twenty nodes for a year, with weekly restarts of each node, ten writes per day, one
+/// member replaced per month, and one offline for three months.
 #[test]
 fn a_year_of_twenty_nodes_stays_as_large_as_its_first_weeks() {
     let mut years = Years::new(20, 2);

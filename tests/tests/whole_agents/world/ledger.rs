@@ -1,11 +1,11 @@
-//! What the agents of a world acknowledged, and what was done to their hosts. The promises are
-//! checked against it.
+//! The simulation's ground truth: acknowledged operations and injected data loss. The invariants
+//! are checked against it.
 
 use std::collections::BTreeSet;
 
 use peerage_proto::id::NodeId;
 
-/// A write that returned.
+/// An acknowledged write.
 #[derive(Debug, Clone)]
 pub(super) struct Kept {
     pub(super) host: usize,
@@ -14,12 +14,12 @@ pub(super) struct Kept {
     pub(super) value: u64,
     pub(super) stamp: String,
     pub(super) at_ms: u64,
-    /// On how many of how many nodes it was when it returned.
+    /// Number of nodes that had the write when it was acknowledged, out of `of`.
     pub(super) on: u32,
     pub(super) of: u32,
 }
 
-/// A removal that returned.
+/// An acknowledged removal.
 #[derive(Debug, Clone)]
 pub(super) struct PutOut {
     pub(super) by: usize,
@@ -27,7 +27,7 @@ pub(super) struct PutOut {
     pub(super) at_ms: u64,
 }
 
-/// A stretch of time that a host lost, disk and all.
+/// A time range whose data a host lost from its disk.
 #[derive(Debug, Clone, Copy)]
 struct Lost {
     host: usize,
@@ -35,28 +35,28 @@ struct Lost {
     to_ms: u64,
 }
 
-/// The truth about a world.
+/// The ground truth of a run.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     pub(super) kept: Vec<Kept>,
     pub(super) put_out: Vec<PutOut>,
-    /// The nodes that were handed a token that admits.
+    /// The nodes that were given a valid token.
     pub(super) invited: BTreeSet<NodeId>,
     lost: Vec<Lost>,
 }
 
 impl Ledger {
-    /// Notes that a host lost what it held from one time to another, since its disk came back old.
+    /// Records that a disk rollback lost the host's data from `from_ms` to `to_ms`.
     pub(super) fn rolled_back(&mut self, host: usize, from_ms: u64, to_ms: u64) {
         self.lost.push(Lost { host, from_ms, to_ms });
     }
 
-    /// Notes that a host is gone with all that it had.
+    /// Records that a host and all its data are gone.
     pub(super) fn destroyed(&mut self, host: usize) {
         self.lost.push(Lost { host, from_ms: 0, to_ms: u64::MAX });
     }
 
-    /// Whether a host may have lost what it came to hold at a time.
+    /// Returns whether a host may have lost data that it stored at `at_ms`.
     pub(super) fn may_be_gone(&self, host: usize, at_ms: u64) -> bool {
         let covers = |lost: &Lost| (lost.from_ms..=lost.to_ms).contains(&at_ms);
         self.lost.iter().any(|lost| lost.host == host && covers(lost))

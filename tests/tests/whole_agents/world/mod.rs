@@ -1,6 +1,8 @@
-//! A world: whole agents on hosts of a simulated network, and an order of events that its seed
-//! determines. A Data Center is founded, the others storm in, all goes wrong, all is well again;
-//! then everything must come to rest within a bound, and nothing may be lost.
+//! One simulation run: complete agents on a simulated network, with a sequence of events determined
+//! by the seed.
+//!
+//! One host creates a cluster and the others join at once. Faults are injected and then healed. The
+//! cluster must then converge within a time limit without losing data.
 
 mod ledger;
 mod operators;
@@ -29,61 +31,61 @@ use crate::host::{Ask, Host, Said};
 use crate::panics;
 use crate::wire::Air;
 
-/// How far the simulated network and its hosts go in one step.
+/// Simulated time per step.
 const STEP: Duration = Duration::from_millis(5);
 
-/// How long a packet takes at least.
+/// Minimum packet latency.
 const LATENCY_MIN: Duration = Duration::from_millis(1);
 
-/// How long a packet takes at most: where all is well, and in the worst of times.
+/// Maximum packet latency without faults.
 const LATENCY_CALM: Duration = Duration::from_millis(30);
 const LATENCY_WORST: Duration = Duration::from_millis(300);
 
-/// How many hosts there are at least and at most, without the stranger, which nobody lets in.
+/// Minimum and maximum number of hosts, not counting the one that is never admitted.
 const HOSTS: (u64, u64) = (3, 7);
 
-/// From how many hosts on one of them may be hostile, and in how many of 100 such worlds one is.
+/// Minimum number of hosts for a run to include a compromised one.
 const HOSTS_WITH_A_HOSTILE_ONE: usize = 4;
 const HOSTILE_PERCENT: u64 = 50;
 
-/// How long an agent may take to start.
+/// Timeout for an agent to start, in milliseconds.
 const START_MAX_MS: u64 = 5_000;
 
-/// How long all hosts may take to join, at once and in bad weather.
+/// Timeout for all hosts to join concurrently on a degraded network, in milliseconds.
 const STORM_MAX_MS: u64 = 120_000;
 
-/// How long trouble lasts.
+/// Range of the duration of the fault phase, in milliseconds.
 const TROUBLED_MS: (u64, u64) = (20_000, 45_000);
 
-/// How many of 100 worlds have, at the end of their trouble, a cut that lasts for minutes.
+/// Percentage of runs whose fault phase ends with a partition that lasts for minutes.
 const LONG_CUT_PERCENT: u64 = 6;
 
-/// How often the promises are checked against what is seen from outside.
+/// Interval between invariant checks, in milliseconds.
 const LOOK_EVERY_MS: u64 = 100;
 
-/// How far ahead or behind a clock is at most. Each world takes one of these bounds.
+/// Bounds on the clock skew, in milliseconds. Each run picks one.
 const SKEWS_MS: [i64; 3] = [0, 900, 20_000];
 
-/// How a world went.
+/// The result of a run.
 #[derive(Debug)]
 pub(crate) struct Outcome {
-    /// What happened.
+    /// The event log.
     pub(crate) log: EventLog,
-    /// A number that differs where any event or any byte on the network differs.
+    /// Digest of all events and all network traffic.
     pub(crate) digest: u64,
-    /// How many packets were sent.
+    /// Number of packets sent.
     pub(crate) packets: u64,
-    /// How long the world lasted.
+    /// Simulated duration of the run.
     pub(crate) lasted_ms: u64,
-    /// How long it took from the end of all trouble until everything was at rest.
+    /// Time from the end of the faults until convergence.
     pub(crate) rest_ms: u64,
-    /// How many writes were acknowledged.
+    /// Number of acknowledged writes.
     pub(crate) acknowledged: usize,
-    /// The promise that broke, if one did; nothing happened after it.
+    /// The invariant violation that ended the run, if any.
     pub(crate) broken: Option<Broken>,
 }
 
-/// An order without an answer yet.
+/// A command that awaits its response.
 #[derive(Debug)]
 struct Pending {
     host: usize,
@@ -91,12 +93,12 @@ struct Pending {
     asked_ms: u64,
 }
 
-/// What the world knows of a host beside the host itself.
+/// The simulation driver's state for one host.
 #[derive(Debug)]
 struct Life {
     runs: bool,
     fate: Fate,
-    /// The token that it was told to join with; it tries again until it is in, or refused for good.
+    /// The token of a pending join. The host retries until it is admitted or permanently refused.
     token: Option<String>,
     snapshot: Option<Snapshot>,
     seen: Seen,
@@ -114,21 +116,22 @@ pub(crate) struct World<'a> {
     answered: BTreeMap<u64, Answer<Said>>,
     orders: u64,
     writes: u64,
-    /// Join Information that members gave out.
+    /// Join Information issued by members.
     tokens: Vec<String>,
     looked_ms: u64,
     rest_ms: u64,
-    /// The host that somebody took over, in some worlds.
+    /// The compromised host, if the run has one.
     hostile: Option<usize>,
-    /// What decides on the attacks, so that the world is else the same with them and without.
+    /// Separate random generator for attacks, so that they do not affect the run's other random
+    /// choices.
     malice: Dice,
     log: EventLog,
     flaw: Option<Flaw>,
 }
 
 impl World<'_> {
-    /// Lets the world of a seed happen. What agents set aside when they leave goes below `backups`,
-    /// the only place outside memory that any of them touches.
+    /// Runs the simulation for `seed`. Agents that leave archive their data below `backups`, which
+    /// is their only disk access.
     pub(crate) fn run(seed: u64, flaw: Option<Flaw>, backups: &Path) -> Outcome {
         let mut dice = Dice::new(seed);
         let is_sparse = is_sparse();
@@ -143,7 +146,7 @@ impl World<'_> {
             .udp_capacity(4096)
             .build();
         let skew_ms = *dice.pick(&SKEWS_MS).expect("there are three");
-        // In every second world, six members and more keep only some of each other.
+        // In every second run, clusters of six or more members use a sparse overlay.
         let connections = if is_sparse || seed % 2 == 1 { KEPT_MIN } else { KEPT_MAX };
         let hosts: Vec<_> = (0..=members)
             .map(|number| {
@@ -218,7 +221,7 @@ impl World<'_> {
         self.try_the_door()
     }
 
-    /// Lets the network and every agent go on for one step.
+    /// Advances the network and all agents by one step.
     fn step(&mut self) -> Result<(), Broken> {
         let stepped = self.sim.step().map(drop).map_err(|error| error.to_string());
         let failure = stepped.err().or_else(panics::first);
@@ -230,7 +233,7 @@ impl World<'_> {
                 self.take(host, number, answer)?;
             }
             if let Some(cause) = self.hosts[host].gave_up() {
-                // It is started again later, as after a crash.
+                // The agent is restarted later, as after a crash.
                 self.note(format_args!("the agent of h{host} gives up: {cause}"));
                 self.stopped(host);
                 hold(Promise::AlwaysWritable, self.budget.disk_failed(host), || {
@@ -245,7 +248,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Goes on until the answer to an order is there. `None` where the agent stopped meanwhile.
+    /// Steps until command `number` has a response. Returns `None` if the agent stopped first.
     fn answer(&mut self, number: u64) -> Result<Option<Answer<Said>>, Broken> {
         while self.pending.contains_key(&number) {
             self.step()?;
@@ -253,7 +256,7 @@ impl World<'_> {
         Ok(self.answered.remove(&number))
     }
 
-    /// Asks the agent of a host, and waits for what it says.
+    /// Sends a command to a host's agent and waits for the response.
     fn ask_and_wait(&mut self, host: usize, ask: Ask) -> Result<Option<Answer<Said>>, Broken> {
         let number = self.ask(host, ask);
         self.answer(number)
@@ -274,12 +277,12 @@ impl Life {
     }
 }
 
-/// How wrong one clock is, in a world whose clocks are wrong by at most `most_ms`.
+/// Returns a random clock offset of at most `most_ms` in either direction.
 fn skew(dice: &mut Dice, most_ms: i64) -> i64 {
     dice.between(0, 2 * most_ms as u64) as i64 - most_ms
 }
 
-/// Whether every world has seven hosts that keep only some of each other.
+/// Returns whether every run uses seven hosts with a sparse overlay.
 pub(crate) fn is_sparse() -> bool {
     std::env::var_os("PEERAGE_SPARSE").is_some()
 }

@@ -1,5 +1,5 @@
-//! What operators do: they found, invite, join, write, rename, remove and leave, on any node, and
-//! note what they are told.
+//! The operator workload: create, invite, join, write, rename, remove and leave on random nodes,
+//! recording the responses.
 
 use std::ops::Range;
 
@@ -15,30 +15,30 @@ use super::{Life, Pending, STORM_MAX_MS, TROUBLED_MS, World};
 use crate::host::{Ask, Said};
 use crate::hostile::Attack;
 
-/// Documents that all write to, and how many fields of each.
+/// Documents that all nodes write to, each with [`FIELDS`] fields.
 pub(super) const SHARED: [&str; 6] =
     ["storages/nas1", "storages/nas2", "choices", "users/ann", "users/bob", "networks/lan"];
 const FIELDS: u64 = 3;
 
-/// The name that more than one host would like to have.
+/// A name that several hosts request, to cause name conflicts.
 const TWIN: &str = "twin";
 
-/// How all names begin that hosts are given later.
+/// Prefix of the names assigned by renames.
 const RENAMED: &str = "r";
 
-/// How long operators rest between two deeds, in milliseconds.
+/// Range of the delay between operator actions, in milliseconds.
 const WORK_EVERY_MS: (u64, u64) = (100, 1_000);
 
-/// How many of 100 times somebody does harm meanwhile, where a host is hostile.
+/// Percentage of operator actions accompanied by an attack, if a host is compromised.
 const ATTACK_PERCENT: u64 = 60;
 
-/// How long a joiner that failed waits before it tries again, in milliseconds.
+/// Retry interval for failed joins, in milliseconds.
 const JOIN_AGAIN_MS: u64 = 2_000;
 
-/// How long a write may wait for others, and be acknowledged after it was made, in milliseconds.
+/// Maximum time from a write to its acknowledgement when it waits for other nodes, in milliseconds.
 const WAIT_MAX_MS: u64 = 5_100;
 
-/// What an operator does next.
+/// An operator action.
 #[derive(Debug, Clone, Copy)]
 enum Deed {
     Write,
@@ -62,7 +62,7 @@ impl World<'_> {
         hold(Promise::AlwaysWritable, !self.tokens.is_empty(), || "h0 could not invite".into())
     }
 
-    /// Lets all hosts join at once.
+    /// Joins the first `members` hosts concurrently.
     pub(super) fn storm(&mut self, members: usize) -> Result<(), Broken> {
         let begun_ms = self.now_ms();
         for host in 1..members {
@@ -81,10 +81,10 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Tells a host to join.
+    /// Starts a join on `host`.
     fn join(&mut self, host: usize, token: String) {
         self.ledger.invited.insert(self.hosts[host].id());
-        // A host that has left keeps no roster, and its seed may know less than it knew.
+        // A host that left has no roster, and its seed may know less than the host did before.
         self.lives[host].seen.forget();
         self.lives[host].token = Some(token.clone());
         let twin = self.dice.chance(15);
@@ -92,7 +92,7 @@ impl World<'_> {
         self.ask(host, Ask::Join { token, name });
     }
 
-    /// Tells the hosts that failed to join to try again, a while after.
+    /// Periodically retries failed joins.
     pub(super) fn try_again(&mut self) {
         if !self.now_ms().is_multiple_of(JOIN_AGAIN_MS) {
             return;
@@ -100,7 +100,7 @@ impl World<'_> {
         for host in 0..self.hosts.len() {
             let busy = self.pending.values().any(|p| p.host == host);
             if self.lives[host].runs && !busy && self.lives[host].token.is_some() {
-                // The seeds of an older token may be gone.
+                // The seeds of an older token may no longer exist.
                 let token = self.tokens.last().expect("the founder made one").clone();
                 let name = self.hosts[host].name();
                 self.ask(host, Ask::Join { token, name });
@@ -108,7 +108,7 @@ impl World<'_> {
         }
     }
 
-    /// Lets operators work while all goes wrong; the given hosts come in meanwhile.
+    /// Runs the operator workload while injecting faults. The `late` hosts join during this phase.
     pub(super) fn be_troubled(&mut self, mut late: Range<usize>) -> Result<(), Broken> {
         let end_ms = self.now_ms() + self.dice.between(TROUBLED_MS.0, TROUBLED_MS.1);
         let mut work_ms = 0;
@@ -129,7 +129,7 @@ impl World<'_> {
                 self.trouble()?;
             }
             if self.now_ms() >= last_ms {
-                // This cut still stands when the trouble ends, and has to heal.
+                // This partition is still in place when the faults end, and must heal.
                 last_ms = u64::MAX;
                 self.part_some();
             }
@@ -137,7 +137,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Lets the hostile host do harm, if there is one.
+    /// Runs a random attack from the compromised host, if there is one.
     fn attack(&mut self) {
         let Some(host) = self.hostile.filter(|host| self.members().contains(host)) else { return };
         if self.malice.chance(ATTACK_PERCENT) {
@@ -148,7 +148,7 @@ impl World<'_> {
         }
     }
 
-    /// Has an honest member put the hostile host out, as its operators do once they notice.
+    /// Removes the compromised host through an honest member.
     pub(super) fn put_the_hostile_one_out(&mut self) -> Result<(), Broken> {
         let Some(hostile) = self.hostile else { return Ok(()) };
         let node = self.hosts[hostile].id().to_string();
@@ -212,7 +212,7 @@ impl World<'_> {
         }
     }
 
-    /// Whether a member stays when this one goes.
+    /// Returns whether another member would remain without `host`.
     pub(super) fn is_not_the_last(&self, host: usize) -> bool {
         let goes = |other: &usize| {
             let id = self.hosts[*other].id().to_string();
@@ -226,10 +226,11 @@ impl World<'_> {
         self.members().iter().any(|other| *other != host && !goes(other))
     }
 
-    /// Whether a host may be put out as things are. Where two hosts put each other out across a
-    /// partition, a third member that knows both settles it in the same way for all. But a host
-    /// that only one of the two ever let in then knows no other member, and only new identities
-    /// could join the sides that are left, which simulated hosts do not take.
+    /// Returns whether removing `host` now is safe for the simulation.
+    ///
+    /// If two hosts remove each other across a partition, a third member that knows both resolves
+    /// it consistently. But a host admitted by only one of the two would then know no other member.
+    /// Only an identity reset could reunite the sides, and simulated hosts do not support that.
     fn may_be_put_out(&self, host: usize) -> bool {
         let is_about_to =
             self.pending.values().any(|p| p.host == host && matches!(p.ask, Ask::Remove { .. }));
@@ -250,20 +251,19 @@ impl World<'_> {
         self.ledger.put_out.iter().any(|put_out| put_out.node == id)
     }
 
-    /// A host that left, and may come back. Only the members that it told keep what it wrote
-    /// before.
+    /// Picks a host that left, so that it can rejoin. Its earlier writes survive only on the
+    /// members that it notified.
     fn who_left(&mut self) -> Option<usize> {
         let left = |life: &Life| life.runs && matches!(life.fate, Fate::Left);
         let host = self.lives.iter().position(left)?;
         self.lives[host].fate = Fate::There;
-        // A write from before may still be waiting for others.
+        // An earlier write may still be waiting for other nodes.
         self.ledger.rolled_back(host, 0, self.now_ms() + WAIT_MAX_MS);
         Some(host)
     }
 
-    /// The operator of a host that the others do not take in does what the agent says: the host
-    /// leaves, and joins again with a token of one of them. The others do not get what it wrote
-    /// meanwhile.
+    /// Follows the agent's advice for each host that its peers reject: leave, and rejoin with a
+    /// token from one of them. The host's writes from that period are lost.
     pub(super) fn help_the_contested(&mut self) {
         for host in self.members() {
             let contested =
@@ -281,7 +281,7 @@ impl World<'_> {
         }
     }
 
-    /// The hosts on which a member runs.
+    /// Returns the hosts that run a member.
     pub(super) fn members(&self) -> Vec<usize> {
         let is_member = |host: &usize| {
             self.lives[*host].runs
@@ -290,8 +290,7 @@ impl World<'_> {
         (0..self.hosts.len()).filter(is_member).collect()
     }
 
-    /// Writes a value that nobody wrote before: half of the time to a document of the host's own,
-    /// else to one that all write to.
+    /// Writes a unique value, with equal probability to the host's own document or to a shared one.
     pub(super) fn write(&mut self, host: usize, wait: Wait) {
         self.writes += 1;
         let value = self.writes;
@@ -304,7 +303,8 @@ impl World<'_> {
         self.ask(host, Ask::Set { path, field, value, wait });
     }
 
-    /// Hands an order to the agent of a host. Where none runs nothing happens.
+    /// Sends a command to a host's agent and returns its number. Sends nothing if no agent is
+    /// running.
     pub(super) fn ask(&mut self, host: usize, ask: Ask) -> u64 {
         self.orders += 1;
         let number = self.orders;
@@ -316,7 +316,7 @@ impl World<'_> {
         number
     }
 
-    /// Takes note of an answer.
+    /// Records a response and checks it against the invariants.
     pub(super) fn take(
         &mut self,
         host: usize,
@@ -346,7 +346,7 @@ impl World<'_> {
                 self.ledger.kept.push(Kept { host, path, field, value, stamp, at_ms, on, of });
             }
             (Ask::Set { .. }, Err(error)) => {
-                // A node that is on its way out, or whose disk is full, may say so.
+                // A node may refuse a write if it is leaving or its disk is full.
                 let may = matches!(error.code, ErrorCode::Busy | ErrorCode::Refused)
                     || (error.code == ErrorCode::Failed && self.budget.disk_failed(host));
                 hold(Promise::AlwaysWritable, may, || format!("h{host} does not write: {error}"))?;
@@ -362,8 +362,7 @@ impl World<'_> {
             (Ask::Join { name: asked, .. }, Ok(Said::Joined { name })) => {
                 self.lives[host].token = None;
                 self.lives[host].fate = Fate::There;
-                // A host that was admitted before, and did not hear so, keeps the name that it has
-                // had since.
+                // A host that was already admitted but missed the response keeps its current name.
                 let own = [&asked, TWIN, &self.hosts[host].name()].contains(&name.as_str());
                 let own = own || name.starts_with(RENAMED);
                 hold(Promise::NamesAreUnique, own || name.contains('~'), || {
@@ -373,7 +372,7 @@ impl World<'_> {
             (Ask::Join { .. }, Err(error)) if error.code == ErrorCode::BadRequest => {
                 hold(Promise::AlwaysWritable, false, || format!("a good token is bad: {error}"))?;
             }
-            // A host that was put out while it left, and would come back, is refused for good.
+            // A host that was removed while it was leaving is permanently refused.
             (Ask::Join { .. }, Err(_)) if self.is_put_out(host) => self.lives[host].token = None,
             (Ask::Leave, Ok(_)) => self.lives[host].fate = Fate::Left,
             (Ask::Stop, _) => self.stopped(host),

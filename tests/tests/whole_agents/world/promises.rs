@@ -1,5 +1,5 @@
-//! The checks of the promises while a world goes on: against what its agents show from outside, and
-//! against what a killed agent left on its disk.
+//! Invariant checks during a run, on the agents' observable state and on the disks of killed
+//! agents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,27 +13,27 @@ use peerage_tests::sim::promise::{Broken, Promise, hold};
 use super::World;
 use crate::host::Ask;
 
-/// How long a member may still be connected with a node that it knows to be removed: it is told so.
+/// How long a member may stay connected to a removed node in order to notify it, in milliseconds.
 const PARTING_MAX_MS: u64 = 5_000;
 
-/// What was seen of a host.
+/// Past observations of a host.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
-    /// The nodes that it knew to be removed.
+    /// The nodes that the host has seen as removed.
     removed: BTreeSet<NodeId>,
-    /// Since when it is connected with a node that it knows to be removed.
+    /// Start time of each of the host's connections to a removed node.
     connected_ms: BTreeMap<NodeId, u64>,
 }
 
 impl Seen {
-    /// Forgets all: the host is another.
+    /// Clears the observations, after the host has lost its state.
     pub(super) fn forget(&mut self) {
         *self = Self::default();
     }
 }
 
 impl World<'_> {
-    /// Looks at every agent from outside.
+    /// Checks the invariants on every running member.
     pub(super) fn look(&mut self) -> Result<(), Broken> {
         for host in self.members() {
             if let Some(membership) = self.membership(host) {
@@ -73,13 +73,13 @@ impl World<'_> {
         })
     }
 
-    /// No operator waits longer for an answer than the slowest part of the order may take.
+    /// Checks that no command has been pending for longer than its slowest step may take.
     fn check_patience(&self) -> Result<(), Broken> {
         for (number, pending) in &self.pending {
             let waited_ms = self.now_ms() - pending.asked_ms;
             let bound_ms = match pending.ask {
                 Ask::Join { .. } => 180_000,
-                // A rename waits until an admission is settled, for which others are asked.
+                // A rename waits for any admission in progress, which involves other nodes.
                 Ask::Rename { .. } => 60_000,
                 Ask::Leave | Ask::Stop | Ask::Remove { .. } => 20_000,
                 _ => 10_000,
@@ -93,7 +93,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// What an agent acknowledged is on the disk that it leaves behind.
+    /// Checks that all writes acknowledged by the host's agent are on its disk.
     pub(super) fn check_disk(&self, host: usize) -> Result<(), Broken> {
         let image = self.hosts[host].disk.image();
         if !image.meta.contains_key("datacenter") {
@@ -115,8 +115,8 @@ impl World<'_> {
     }
 }
 
-/// No two members show one name, and the one with the earliest claim to it shows it plainly: by the
-/// law of `roster::precedence`, which is proved there against the whole history of a node.
+/// Checks that member names are unique and that the earliest claimant has the name without a
+/// suffix. `roster::precedence` defines the order and tests it against a node's full history.
 fn names_are_unique(host: usize, roster: &Roster) -> Result<(), Broken> {
     let mut shown = BTreeSet::new();
     let twice = roster.current().find(|member| !shown.insert(&member.name));

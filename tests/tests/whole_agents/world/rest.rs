@@ -1,4 +1,4 @@
-//! What must be true once all trouble is over.
+//! Convergence and quiescence checks, which run after all faults are healed.
 
 use std::collections::BTreeSet;
 
@@ -15,28 +15,28 @@ use super::trouble::Fate;
 use crate::flaw::Flaw;
 use crate::host::{Ask, Said, View};
 
-/// Within what time all must be at rest once all is well.
+/// Timeout for convergence after the faults end, in milliseconds.
 const REST_MAX_MS: u64 = 90_000;
 
-/// How long all must stay at rest to count as such.
+/// How long the cluster must stay converged to count as stable, in milliseconds.
 const REST_MS: u64 = 2_000;
 
-/// How long after that nothing may happen, and no disk may be written.
+/// Duration of the idle check, in which no state changes and no disk is written, in milliseconds.
 const QUIET_MS: u64 = 15_000;
 
-/// How long an agreement on what can be forgotten takes at most, until it is on all disks.
+/// Maximum time for a GC round to reach all disks, in milliseconds.
 const AGREEMENT_MS: u64 = 5_000;
 
 impl World<'_> {
-    /// Goes on until all is at rest.
+    /// Steps until the cluster has converged.
     pub(super) fn come_to_rest(&mut self) -> Result<(), Broken> {
         let begun_ms = self.now_ms();
         let mut since_ms = None;
         let mut invites: Option<usize> = None;
         loop {
             self.step()?;
-            // The only member that is left may have to start first, and one that was put out may
-            // not have heard of it yet. So joiners are given the token of a member that stays.
+            // The last remaining member may still have to start, and a removed one may not know of
+            // its removal yet. So keep requesting tokens until one comes from a member that stays.
             let members = self.members();
             if invites.is_none_or(|host| !members.contains(&host)) {
                 invites = members.first().copied();
@@ -65,7 +65,7 @@ impl World<'_> {
         }
     }
 
-    /// What is not at rest yet, if anything.
+    /// Returns why the cluster has not converged, or `None` if it has.
     fn unrest(&self) -> Option<String> {
         if let Some((number, pending)) = self.pending.first_key_value() {
             return Some(format!("h{} has not answered {number} yet", pending.host));
@@ -85,7 +85,7 @@ impl World<'_> {
             if !self.lives[host].runs {
                 return Some(format!("h{host} does not run"));
             }
-            // A disk that took nothing is tried every few seconds, with a write.
+            // A failed disk is probed with a write every few seconds.
             let node = self.hosts[host].node();
             let board = node.map(|node| node.notices().board().borrow().clone());
             if board.is_some_and(|board| board.standing().any(|(kind, _)| kind == NoticeKind::Disk))
@@ -129,7 +129,7 @@ impl World<'_> {
         None
     }
 
-    /// Checks what the members show against what was acknowledged.
+    /// Checks the members' settings against the acknowledged writes.
     pub(super) fn check_what_was_kept(&mut self) -> Result<(), Broken> {
         let members = self.members();
         let mut histories: BTreeSet<String> =
@@ -155,7 +155,7 @@ impl World<'_> {
             *view = *seen;
         }
         if let Some(hostile) = self.hostile {
-            // Of two changes that it signed as one, members may have forgotten either.
+            // Members may have discarded either of two equivocating changes.
             let mark = format!("-{}", self.hosts[hostile].id().short());
             let entries = views.iter_mut().flat_map(|(_, view)| &mut view.histories);
             entries.for_each(|(_, entries)| entries.retain(|entry| !entry.stamp.contains(&mark)));
@@ -188,7 +188,8 @@ impl World<'_> {
         self.check_removals()
     }
 
-    /// Every node that was put out is out in the roster of all, and does not go on as a member.
+    /// Checks that every removed node is marked as removed in the roster and no longer runs as a
+    /// member.
     fn check_removals(&self) -> Result<(), Broken> {
         let Some(first) = self.members().first().and_then(|host| self.membership(*host)) else {
             return Ok(());
@@ -210,8 +211,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Whether what a host came to hold at a time may be lost: its disk is lost, or the host was
-    /// put out or left before it could tell anyone.
+    /// Returns whether data that `host` stored at `at_ms` may be lost: its disk was lost, or it
+    /// left or was removed before replicating.
     fn may_be_lost(&self, host: usize, at_ms: u64) -> bool {
         let id = self.hosts[host].id();
         let first = self.members().first().and_then(|host| self.membership(*host));
@@ -219,8 +220,8 @@ impl World<'_> {
         !belongs || self.ledger.may_be_gone(host, at_ms)
     }
 
-    /// Checks that all stays at rest. Every ten minutes the members agree on what can be forgotten,
-    /// and write that down. If that happens just now, all must stay at rest after it.
+    /// Checks that the cluster stays idle. A GC round writes to disk every ten minutes, so if one
+    /// interferes, the check is repeated after it.
     pub(super) fn stay_quiet(&mut self) -> Result<(), Broken> {
         let agreements = |world: &Self| {
             let members = world.members().into_iter().filter_map(|host| world.membership(host));
@@ -236,7 +237,7 @@ impl World<'_> {
         if has_agreed { self.nothing_happens() } else { Err(broken) }
     }
 
-    /// Checks that no disk is written, and that every member keeps its state.
+    /// Checks that no disk is written and no member changes state.
     fn nothing_happens(&mut self) -> Result<(), Broken> {
         let commits = |world: &Self| -> Vec<u64> {
             world.hosts.iter().map(|host| host.disk.commits()).collect()
@@ -264,7 +265,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Checks that all members can still write and hear of it, and that all others stay out.
+    /// Checks that all members can still write and replicate, and that removed and uninvited nodes
+    /// cannot join.
     pub(super) fn try_the_door(&mut self) -> Result<(), Broken> {
         for host in self.members() {
             self.write(host, Wait::Local);

@@ -1,5 +1,5 @@
-//! What goes wrong: the weather, cuts, crashes, stops, disks that refuse or come back old, clocks,
-//! and hosts that are gone for good.
+//! Fault injection: latency and loss, partitions, crashes, stops, disk failures and rollbacks,
+//! clock skew, and permanent loss of hosts.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,40 +13,40 @@ use super::{LATENCY_CALM, LATENCY_WORST, SKEWS_MS, World, skew};
 use crate::flaw::Flaw;
 use crate::host::Ask;
 
-/// How long a long cut lasts, and how often somebody writes meanwhile, in milliseconds. Agents keep
-/// what they heard of a silent node for a quarter of an hour.
+/// Range of the duration of a long partition, in milliseconds. Agents keep their state about a
+/// silent node for 15 minutes.
 const PARTED_MS: (u64, u64) = (150_000, 1_300_000);
 const PARTED_WORK_EVERY_MS: u64 = 40_000;
 
-/// What became of a host.
+/// The lifecycle state of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// It is there, running or about to be started again.
+    /// Running, or about to be restarted.
     There,
-    /// It took itself out of the Data Center.
+    /// Has left the cluster.
     Left,
-    /// It is gone for good.
+    /// Permanently lost.
     Destroyed,
 }
 
-/// A copy of a disk.
+/// A snapshot of a disk.
 #[derive(Debug)]
 pub(super) struct Snapshot {
     taken_ms: u64,
     disk: MemoryDisk,
 }
 
-/// How often trouble that cannot be undone may still come.
+/// The remaining budget for irreversible faults, and the scheduled recoveries.
 #[derive(Debug)]
 pub(super) struct Budget {
-    /// How many members may still leave, be removed or be destroyed: two always stay.
+    /// Number of members that may still leave, be removed or be destroyed. Two always remain.
     members: u64,
     roll_backs: u64,
-    /// Hosts whose disk refused something.
+    /// Hosts with an injected disk failure.
     disks_failed: BTreeSet<usize>,
-    /// When stopped agents are started again, by host.
+    /// Scheduled agent restarts, as (time, host).
     starts_ms: Vec<(u64, usize)>,
-    /// When the packets that are held from and to a host go on, by host.
+    /// Scheduled releases of held packets, as (time, host).
     releases_ms: Vec<(u64, usize)>,
 }
 
@@ -61,7 +61,7 @@ impl Budget {
         }
     }
 
-    /// Whether one more member may go.
+    /// Takes one member from the budget. Returns `false` if it is exhausted.
     pub(super) fn spend_member(&mut self) -> bool {
         let left = self.members.checked_sub(1);
         self.members = left.unwrap_or(0);
@@ -89,7 +89,7 @@ enum Trouble {
 }
 
 impl World<'_> {
-    /// Lets one thing go wrong.
+    /// Injects one random fault.
     pub(super) fn trouble(&mut self) -> Result<(), Broken> {
         let trouble = self.dice.weighted(&[
             (5, Trouble::Weather),
@@ -156,7 +156,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Changes what the network does to packets, for all alike.
+    /// Randomizes the latency, loss and duplication of all links.
     pub(super) fn weather(&mut self) {
         let latency_ms = [30, 80, LATENCY_WORST.as_millis() as u64];
         let latency_ms = *self.dice.pick(&latency_ms).expect("there are three");
@@ -170,14 +170,14 @@ impl World<'_> {
         self.air.turn(loss_percent, twice_percent);
     }
 
-    /// Parts some hosts from the others, mostly both ways.
+    /// Creates a random partition, usually in both directions.
     pub(super) fn part_some(&mut self) {
         let one_way = self.dice.chance(30);
         self.part(one_way);
     }
 
-    /// Parts some hosts from the others. Where one way only is cut, the first still hear the
-    /// others.
+    /// Partitions a random subset of hosts from the others. With `one_way`, the subset still
+    /// receives packets.
     fn part(&mut self, one_way: bool) {
         let dice = &mut self.dice;
         let (left, right): (Vec<usize>, Vec<usize>) =
@@ -195,7 +195,7 @@ impl World<'_> {
         self.note(format_args!("hosts {left:?} {how} {right:?}"));
     }
 
-    /// Joins what was cut.
+    /// Heals all partitions.
     fn join_all(&mut self) {
         for a in 0..self.hosts.len() {
             for b in 0..a {
@@ -205,7 +205,7 @@ impl World<'_> {
         self.note(format_args!("the network is whole"));
     }
 
-    /// Holds all packets from and to a host for a while, as if it were frozen.
+    /// Holds all packets to and from a host for a while, as if it were frozen.
     fn hold(&mut self, host: usize) {
         let for_ms = self.dice.between(200, 5_000);
         self.note(format_args!("h{host} is frozen for {for_ms} ms"));
@@ -228,7 +228,7 @@ impl World<'_> {
         }
     }
 
-    /// Parts the hosts for so long that all they keep of each other in memory may have run out.
+    /// Partitions the hosts for long enough that their in-memory state about each other may expire.
     pub(super) fn stay_parted(&mut self) -> Result<(), Broken> {
         self.part(false);
         let end_ms = self.now_ms() + self.dice.between(PARTED_MS.0, PARTED_MS.1);
@@ -245,7 +245,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Kills the agent of a host, and looks at what its disk holds.
+    /// Kills a host's agent and checks its disk.
     fn crash(&mut self, host: usize) -> Result<(), Broken> {
         self.note(format_args!("h{host} is killed"));
         self.sim.crash(self.hosts[host].ip());
@@ -254,7 +254,7 @@ impl World<'_> {
         self.check_disk(host)
     }
 
-    /// Notes that no agent runs on a host any more.
+    /// Records that a host's agent has stopped, and schedules its restart.
     pub(super) fn stopped(&mut self, host: usize) {
         self.lives[host].runs = false;
         self.hosts[host].clear();
@@ -296,7 +296,7 @@ impl World<'_> {
         self.sim.bounce(self.hosts[host].ip());
     }
 
-    /// Ends all trouble.
+    /// Ends all faults.
     pub(super) fn heal(&mut self) {
         self.note(format_args!("all trouble ends"));
         self.air.turn(0, 0);

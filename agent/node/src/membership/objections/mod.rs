@@ -1,11 +1,10 @@
-//! Objections: members that this node dials say for good reason that it is not a member.
+//! Tracks members that reject this node's membership with valid evidence.
 //!
-//! This node's admission may have been written by a node that had been put out by then, and did not
-//! know it. Members that had heard so before take this node for a stranger, and only its operator
-//! can help. Mostly, though, the news of an admission is still on its way, so an objection counts
-//! once it has stood for a while, and a node that objects is asked again until it takes this node
-//! in. This node gives up nothing by itself: it keeps its data and its membership until its
-//! operator has put its settings where they are wanted.
+//! This node may have been admitted by a node that had already been removed without knowing it.
+//! Members that learned of the removal first do not accept the admission, and only the operator can
+//! fix that. Usually, though, the admission is still propagating, so a rejection is reported only
+//! once it has persisted, and the rejecting node is redialled until it accepts. This node never
+//! gives up its data or membership by itself.
 
 mod noted;
 mod words;
@@ -31,11 +30,11 @@ use crate::notices::Notices;
 pub use self::noted::Grounds;
 pub use self::words::Contested;
 
-/// The first and the longest wait before a node that objects is asked again.
+/// Backoff for redialling a rejecting node.
 const ASK_AGAIN: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(60));
 
-/// The objections to this node's membership. Nodes that object are asked again, and objections that
-/// stand are told to the operator and to the other members.
+/// Rejections of this node's membership. Redials the rejecting nodes, and reports persistent
+/// rejections to the operator and the other members.
 #[derive(Clone)]
 pub struct Objections {
     noted: Arc<Noted>,
@@ -47,7 +46,6 @@ pub struct Objections {
 }
 
 impl Objections {
-    /// No objections so far.
     pub(super) fn new(
         members: Members,
         mesh: Mesh,
@@ -58,26 +56,26 @@ impl Objections {
         Self { noted: Arc::default(), members, mesh, notices, vitals, tasks }
     }
 
-    /// Notes that a node, which this one dialled, does not take it for a member.
+    /// Records that a dialled node does not consider this node a member.
     pub(crate) fn note(&self, by: NodeId, grounds: Grounds) {
         if self.noted.note(by, grounds) {
             self.tasks.spawn(self.clone().ask_again(by));
         }
     }
 
-    /// Whether a node is known to object.
+    /// Whether a rejection by this node is recorded.
     pub(super) fn is_known(&self, by: &NodeId) -> bool {
         self.noted.is_known(by)
     }
 
-    /// The objections to this node's membership that have stood for a while.
+    /// Returns the persistent rejections.
     pub fn standing(&self) -> Vec<Contested> {
         let roster = self.members.roster();
         let standing = self.noted.standing();
         standing.iter().map(|(grounds, by)| in_words(&roster, *grounds, by)).collect()
     }
 
-    /// Why a node objects to this one's membership; none where it does not.
+    /// Returns why `node` rejects this node's membership, if it does.
     pub fn of(&self, node: &NodeId) -> Option<&'static str> {
         self.noted.told(node).map(|grounds| match grounds {
             Grounds::AdmittedBy(_) => "it does not take this node in (see status)",
@@ -87,19 +85,18 @@ impl Objections {
         })
     }
 
-    /// Asks a node that objects again and again, until it takes this node in or its objection no
-    /// longer matters.
+    /// Redials a rejecting node until it accepts this node or its rejection is no longer relevant.
     async fn ask_again(self, by: NodeId) {
         for asked in 0.. {
             sleep(ASK_AGAIN.wait(asked)).await;
             let is_member = self.members.roster().is_current(&by);
             let grounds = self.noted.grounds(&by);
             let matters = is_member == matches!(grounds, Some(Grounds::AdmittedBy(_)));
-            // That the node is out of reach says nothing. If it objects again, the gate notes that.
+            // An unreachable node proves nothing. If it rejects again, the gate records that.
             let is_over = !matters
                 || self.mesh.is_connected(by)
                 || match self.mesh.connect(by).await {
-                    // The host has another identity now, so the node that objected gave way.
+                    // The dial succeeded, or the rejecting host has a new identity.
                     Ok(()) | Err(DialError::WrongKey { is_self: false, .. }) => true,
                     Err(DialError::Refused(refusal)) => is_aside(refusal.code),
                     Err(_) => false,
@@ -114,11 +111,11 @@ impl Objections {
         }
     }
 
-    /// Sets or clears the notice about objections. Names in the vitals the nodes that hold this one
-    /// to be removed: the other members on this side ask those nodes about themselves, too.
+    /// Updates the notice about rejections. Also lists the nodes that consider this one removed in
+    /// its metadata, so that the other members on this side dial them too.
     fn tell(&self) {
         let contested = self.standing();
-        // Each kind of objection is told once, however many nodes join in later.
+        // Each kind of rejection is announced once, however many nodes report it later.
         let grade = u8::try_from(contested.len()).unwrap_or(u8::MAX);
         let all = |each: fn(&Contested) -> &str| {
             contested.iter().map(each).collect::<Vec<_>>().join("; ")
@@ -131,8 +128,8 @@ impl Objections {
     }
 }
 
-/// Whether a node that refuses with this code gave way: it put itself aside, or is in another Data
-/// Center.
+/// Whether this refusal code means that the node has left the cluster: it is standalone or in
+/// another one.
 pub(super) fn is_aside(code: RefusalCode) -> bool {
     matches!(code, RefusalCode::Standalone | RefusalCode::WrongDataCenter)
 }

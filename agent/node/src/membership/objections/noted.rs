@@ -1,4 +1,4 @@
-//! The objections that this node heard of, each from one node.
+//! The table of recorded rejections, one per node.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -7,27 +7,26 @@ use std::time::Duration;
 use peerage_types::id::NodeId;
 use tokio::time::Instant;
 
-/// From how many nodes objections are kept; further nodes would only say the same.
+/// Maximum number of recorded rejections. More would add no information.
 const OBJECTIONS_MAX: usize = 16;
 
-/// For how long an objection must stand to count: by then the news of an admission has spread.
+/// How long a rejection must persist to be reported. By then an admission has propagated.
 const COUNTS_AFTER: Duration = Duration::from_secs(10);
 
-/// Why a node does not take this one in.
+/// Why a node rejects this node's membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Grounds {
-    /// This node's admission goes back to a node that had left or was put out before the objector
-    /// heard of the admission.
+    /// This node's admission chain includes a node that had left or was removed before the
+    /// rejecting node learned of the admission.
     AdmittedBy(NodeId),
-    /// Each of the two sides put out the other before it heard of its own removal: the removal of
-    /// this node was asked for on the node `by`.
+    /// Each side removed the other before learning of its own removal.
     PutOutBoth {
-        /// The node on which this one's removal was asked for.
+        /// The node on which this node's removal was requested.
         by: NodeId,
     },
 }
 
-/// The objections to this node's membership, by the node that objects.
+/// The rejections of this node's membership, by rejecting node.
 #[derive(Debug, Default)]
 pub(super) struct Noted(Mutex<BTreeMap<NodeId, Objection>>);
 
@@ -46,7 +45,7 @@ impl Objection {
 }
 
 impl Noted {
-    /// Notes an objection. Returns whether it is the first of that node, and was kept.
+    /// Records a rejection. Returns whether a new entry was added.
     pub(super) fn note(&self, by: NodeId, grounds: Grounds) -> bool {
         let now = Instant::now();
         let mut objections = self.lock();
@@ -62,7 +61,7 @@ impl Noted {
         has_room
     }
 
-    /// The nodes whose objections are told, by their grounds.
+    /// Returns the nodes with reported rejections, grouped by reason.
     pub(super) fn standing(&self) -> BTreeMap<Grounds, Vec<NodeId>> {
         let mut standing: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (by, objection) in self.lock().iter().filter(|(_, objection)| objection.is_told) {
@@ -71,35 +70,33 @@ impl Noted {
         standing
     }
 
-    /// The nodes whose objections are told, and that were put out themselves.
+    /// Returns the nodes with a reported mutual removal.
     pub(super) fn put_out(&self) -> Vec<NodeId> {
         let objections = self.lock();
         let of_both = |o: &&Objection| o.is_told && matches!(o.grounds, Grounds::PutOutBoth { .. });
         objections.iter().filter(|(_, o)| of_both(o)).map(|(by, _)| *by).collect()
     }
 
-    /// Whether a node is known to object.
     pub(super) fn is_known(&self, by: &NodeId) -> bool {
         self.lock().contains_key(by)
     }
 
-    /// The grounds of a node that objects.
+    /// Returns the reason for a node's rejection.
     pub(super) fn grounds(&self, by: &NodeId) -> Option<Grounds> {
         self.lock().get(by).map(|objection| objection.grounds)
     }
 
-    /// The grounds of a node whose objection is told.
+    /// Returns the reason for a node's rejection, if it has been reported.
     pub(super) fn told(&self, by: &NodeId) -> Option<Grounds> {
         let objection = self.lock().get(by).copied();
         objection.filter(|objection| objection.is_told).map(|objection| objection.grounds)
     }
 
-    /// Forgets what a node said.
     pub(super) fn forget(&self, by: &NodeId) {
         self.lock().remove(by);
     }
 
-    /// The grounds of an objection that counts and is not told yet. It counts as told from now on.
+    /// Marks a persistent, unreported rejection as reported and returns its reason.
     pub(super) fn news(&self, by: &NodeId) -> Option<Grounds> {
         let mut objections = self.lock();
         let objection = objections.get_mut(by).filter(|o| o.counts() && !o.is_told)?;
@@ -124,7 +121,8 @@ mod tests {
         NodeId([n; 32])
     }
 
-    /// The news of an admission and the news that its writer was put out spread on different ways.
+    /// An admission and the removal of its writer propagate independently, so one rejection may be
+    /// transient.
     #[tokio::test(start_paused = true)]
     async fn what_is_said_once_does_not_count_and_what_stands_is_told_once() {
         let noted = Noted::default();

@@ -1,22 +1,22 @@
-//! What the operator is told of objections.
+//! Operator messages for rejections of this node's membership.
 
 use peerage_cluster::roster::{Ending, Roster, Standing};
 use peerage_types::id::NodeId;
 
 use super::noted::Grounds;
 
-/// An objection that counts, for the operator.
+/// A persistent rejection, formatted for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Contested {
-    /// The nodes that object.
+    /// The rejecting nodes.
     pub by: Vec<NodeId>,
-    /// What is said, and by whom.
+    /// The description of the rejection.
     pub message: String,
     /// What to do.
     pub hint: String,
 }
 
-/// What is told to the operator; `by` holds at least one node.
+/// Formats a rejection for the operator. `by` must not be empty.
 pub(super) fn in_words(roster: &Roster, grounds: Grounds, by: &[NodeId]) -> Contested {
     let names: Vec<_> = by.iter().map(|id| roster.name_of(id)).collect();
     let (who, does) = (names.join(", "), if by.len() == 1 { "does" } else { "do" });
@@ -63,7 +63,7 @@ pub(super) fn in_words(roster: &Roster, grounds: Grounds, by: &[NodeId]) -> Cont
     }
 }
 
-/// The name of a node, and by whom it was put out.
+/// Returns a node's name, followed by who removed it.
 fn put_out_here(roster: &Roster, id: &NodeId) -> String {
     let name = roster.name_of(id);
     match roster.member(id).map(|member| &member.standing) {

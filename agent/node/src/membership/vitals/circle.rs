@@ -1,9 +1,8 @@
-//! With whom a node exchanges vitals, and how often, so that neither grows without bound.
+//! Chooses the peer subset and the interval for metadata exchanges, to keep their cost bounded.
 //!
-//! A node names all of whom it knows in every exchange that it begins, so messages grow with the number
-//! of nodes. Exchanges become rarer as messages grow, which keeps the bytes per second the same. Where a
-//! Data Center has more members than [`CIRCLE_MAX`], each member exchanges vitals with a part of them,
-//! its circle; of the others it only knows whether they are alive.
+//! Each exchange lists all known nodes, so messages grow with the cluster. The interval grows in
+//! proportion, which keeps the bandwidth constant. With more than [`CIRCLE_MAX`] members, each
+//! member exchanges metadata only with a subset, and knows only the liveness of the rest.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,43 +11,40 @@ pub use peerage_swim::overlay::CIRCLE_MAX;
 use peerage_swim::overlay::circle_bits;
 use peerage_types::id::NodeId;
 
-/// The pause between two exchanges that a node begins while there are news, as long as messages are
-/// short.
+/// Minimum interval between exchanges, used for short messages while there are updates.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
-/// Up to how many entries a message counts as short: about 2 KB.
+/// Maximum number of entries in a short message (about 2 KB).
 const ENTRIES_SHORT: usize = 96;
 
-/// The longest pause.
+/// Maximum interval between fast exchanges.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 
-/// The pause between two exchanges where a message has so many entries. In each pause a node begins
-/// one exchange and takes part in one that another node began, and sends one message of all entries
-/// in each: so at most 2 KB leave a node per second besides news, however many entries there are.
+/// Returns the interval between exchanges for messages with this many entries. Per interval, a node
+/// starts one exchange and responds to one, sending all entries each time. That is at most 2 KB per
+/// second plus updates, regardless of the number of entries.
 pub fn pause(entries: usize) -> Duration {
     let times = entries as f64 / ENTRIES_SHORT as f64;
     PAUSE_MIN.mul_f64(times.max(1.0)).min(PAUSE_MAX)
 }
 
-/// How many leading bits of their ids the members of one circle share, among so many members, where
-/// the number of bits was `now`. A number of members that goes up and down around a bound does not
-/// change the result each time.
+/// Returns how many leading id bits the members of a subset share, given the member count and the
+/// current value `now`. Uses hysteresis, so that a count near a threshold does not cause flapping.
 pub(super) fn shared_bits(members: usize, now: u32) -> u32 {
-    // Ids are keys, so they spread evenly: a circle is as large as its share, give or take a few.
+    // Ids are public keys and so uniformly distributed, which makes the subsets about equal in
+    // size.
     let grown = circle_bits(members);
     let shrunk = circle_bits(members + members / 4);
     if grown > now || shrunk < now { grown } else { now }
 }
 
-/// How many leading bits a node's id must share with this node's for its messages to be taken in,
-/// where the ids of the circle share `shared_bits`. It is one bit less: while the number of members
-/// is near a bound, some nodes have a circle twice as large as others, depending on the number that
-/// they saw before.
+/// Returns how many leading id bits a sender must share with this node to be accepted. It is one
+/// less than `shared_bits`, because hysteresis can leave some nodes with a subset twice as large.
 pub(super) fn acquainted_bits(shared_bits: u32) -> u32 {
     shared_bits.saturating_sub(1)
 }
 
-/// The members of the circle of `me`, without `me` itself.
+/// Returns the peer subset of `me`, excluding `me`.
 pub(super) fn circle(me: NodeId, members: &BTreeSet<NodeId>, shared_bits: u32) -> BTreeSet<NodeId> {
     let start = |node: &NodeId| {
         let bytes = node.as_bytes()[..8].try_into().expect("an id has 32 bytes");

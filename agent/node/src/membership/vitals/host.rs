@@ -1,26 +1,26 @@
-//! The load and memory of this host, as the kernel tells them.
+//! Samples this host's load and memory usage.
 
 use std::time::Duration;
 
 use super::VitalsHandle;
 
-/// How often the host is looked at. The load is an average over a minute.
+/// The sampling interval. The load is a one-minute average.
 pub const SAMPLE_EVERY: Duration = Duration::from_secs(15);
 
-/// A look at the host. What could not be read is `None`.
+/// A sample of the host's metrics. Unreadable values are `None`.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Sample {
-    /// The run queue's average over a minute.
+    /// The one-minute load average.
     pub load1: Option<f64>,
     /// How many processors this process may use.
     pub cpus: Option<u32>,
     /// The host's memory, in bytes.
     pub mem_total_bytes: Option<u64>,
-    /// How much of it is in use and could not be given back at once, in bytes.
+    /// The memory that is in use and not readily reclaimable, in bytes.
     pub mem_used_bytes: Option<u64>,
 }
 
-/// Looks at the host. A simulation passes a function of its own.
+/// A function that samples the host. Simulations supply their own.
 pub type Look = fn() -> Sample;
 
 impl Sample {
@@ -51,7 +51,7 @@ impl Sample {
     }
 }
 
-/// Tells the host's load and memory, every [`SAMPLE_EVERY`], until the vitals' task ends.
+/// Publishes the host's load and memory every [`SAMPLE_EVERY`], until the metadata task ends.
 pub async fn tell_samples(vitals: VitalsHandle, look: Look) {
     loop {
         let sample = look();

@@ -1,10 +1,10 @@
-//! What each node says of itself, exchanged with the others over the mesh.
+//! Gossips node metadata: each node's signed record about itself.
 //!
-//! [`Book`] decides what is said and believed. Whom this node speaks with and how often is decided by
-//! [`circle`]; who is alive is decided without any of this.
+//! [`Book`] decides what to send and accept, and [`circle`] decides with whom and how often.
+//! Failure detection is independent of this.
 //!
-//! After urgent news a node begins a few exchanges in quick succession, and then one every half
-//! minute (the idea of Trickle, RFC 6206). Load and use of memory travel with those.
+//! After an urgent update a node starts a few exchanges in quick succession, then one every 30
+//! seconds (as in Trickle, RFC 6206). Load and memory usage travel with these exchanges.
 
 pub mod circle;
 pub mod host;
@@ -24,49 +24,48 @@ use rand::seq::IndexedRandom;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-/// How many messages may wait for the task.
+/// Capacity of the task's inbox.
 pub const INBOX_LEN: usize = 128;
 
-/// How many exchanges follow urgent news. The last one is with the next member on the ring, so that
-/// the news miss nobody.
+/// Number of fast exchanges after an urgent update. The last one is with the ring successor, so
+/// that the update reaches every node.
 const LIVELY_TURNS: u32 = 5;
 
-/// The pause between two exchanges while there are no urgent news.
+/// Interval between exchanges without urgent updates.
 const QUIET_PAUSE: Duration = Duration::from_secs(30);
 
-/// A new load or use of memory is told after this time for each member of the circle, and not
-/// sooner than it is sampled: so a node hears one such word in this time, however many members
-/// there are.
+/// Minimum interval between load or memory updates, per member of the peer subset. A node thus
+/// receives about one such update in this time, regardless of cluster size.
 const SAMPLE_PER_MEMBER: Duration = Duration::from_secs(2);
 
-/// Where a node does not keep all members, it tells urgent news at most once in this time for each member
-/// of the circle. Every write changes the digest of every node, and every node verifies every word.
+/// Minimum interval between urgent updates, per member of the peer subset, if the active view is
+/// partial. Every write changes every node's digest, and every node verifies every record.
 const URGENT_PER_MEMBER: Duration = Duration::from_millis(200);
 
-/// A member counts as silent when nothing was heard of it for so long.
+/// Time without contact after which a member counts as silent.
 const SILENT_AFTER: Duration = Duration::from_secs(600);
 
-/// One of so many exchanges is with a silent member.
+/// One in this many exchanges is with a silent member.
 const SILENT_TURN: u32 = 3;
 
-/// News are published after this part of a pause, together with the news that follow meanwhile.
+/// Received updates are batched for this fraction (1/n) of the exchange interval before being
+/// published.
 const NEWS_PER_PAUSE: u32 = 4;
 
-/// After this time a node that has nothing new says the same once more, so that all see that it still
-/// says so.
+/// Interval after which an unchanged record is signed again, to show that it is still current.
 const RENEWAL: Duration = Duration::from_secs(240);
 
-/// How many messages are taken in from one member: an exchange takes three, and most members begin one
-/// in a few seconds, each with another member.
+/// Rate limit for messages from one member. An exchange takes three messages, and members start one
+/// every few seconds, each time with a different peer.
 const MESSAGES: Allowance = Allowance { per_second: 5.0, burst: 50.0 };
 
-/// Sends messages to peers. It never waits: a message that cannot be taken on is dropped.
+/// Sends messages to peers without blocking. A message that cannot be queued is dropped.
 pub trait Messages: Send + Sync + 'static {
-    /// Sends a message to `node`, if a connection with it stands.
+    /// Sends a message to `node` if it is connected.
     fn send_message(&self, node: NodeId, message: Bytes);
 
-    /// Whether there is time to begin a round, asked once for each round. Where the host is late,
-    /// some rounds are left out: a later round brings all that they would have brought.
+    /// Whether to start a round; called once per round. A slow host skips some, which is harmless
+    /// because a later round carries the same data.
     fn has_time(&self) -> bool {
         true
     }
@@ -83,43 +82,43 @@ impl<F: Fn(NodeId, Bytes) + Send + Sync + 'static> Messages for F {
 pub struct Received {
     /// The peer.
     pub from: NodeId,
-    /// What it sent.
+    /// The payload.
     pub bytes: Bytes,
 }
 
-/// What a node said of itself, and when that was last renewed.
+/// A node's metadata with its age.
 #[derive(Debug, Clone)]
 pub struct Vital {
-    /// What it said.
+    /// The metadata.
     pub vitals: Arc<Vitals>,
-    /// How old it was when it was published here, and when that was.
+    /// The record's age when it was published here, and the time of publishing.
     age_then: Duration,
     then: Instant,
 }
 
 impl Vital {
-    /// How long ago these vitals were last renewed.
+    /// Returns the time since the record was last renewed.
     pub fn age(&self) -> Duration {
         self.age_then + self.then.elapsed()
     }
 }
 
-/// The vitals of all other members, as far as any are known.
+/// The known metadata of all other members.
 pub type AllVitals = Arc<BTreeMap<NodeId, Vital>>;
 
-/// A handle of the task. The task ends when all handles are gone.
+/// A handle to the metadata task. The task ends when all handles are dropped.
 #[derive(Debug, Clone)]
 pub struct VitalsHandle {
     own: watch::Sender<Vitals>,
     all: watch::Receiver<AllVitals>,
     circle: watch::Receiver<usize>,
-    /// Closed when the last handle is dropped; a message through it ends the task before that.
+    /// Closed when the last handle is dropped. Sending on it ends the task earlier.
     alive: mpsc::Sender<()>,
 }
 
 impl VitalsHandle {
-    /// Starts the task for the node with this key in its `boot`. What it says of itself begins as
-    /// `own`. It speaks with the kept ones of the other members; `inbox` should hold [`INBOX_LEN`] messages.
+    /// Starts the task with `own` as this node's initial metadata. It gossips with the members of
+    /// the active view. `inbox` should have a capacity of [`INBOX_LEN`].
     pub fn spawn(
         key: Keypair,
         boot: u64,
@@ -160,7 +159,7 @@ impl VitalsHandle {
         Self { own, all, circle, alive }
     }
 
-    /// Changes what this node says of itself. What did not change is not sent again.
+    /// Updates this node's metadata. Nothing is sent if it is unchanged.
     pub fn tell(&self, change: impl FnOnce(&mut Vitals)) {
         self.own.send_if_modified(|own| {
             let before = own.clone();
@@ -169,30 +168,30 @@ impl VitalsHandle {
         });
     }
 
-    /// What this node says of itself.
+    /// Returns this node's metadata.
     pub fn own(&self) -> Vitals {
         self.own.borrow().clone()
     }
 
-    /// The vitals of the others, as a value to read or to wait on.
+    /// Returns a watch channel of the other members' metadata.
     pub fn all(&self) -> watch::Receiver<AllVitals> {
         self.all.clone()
     }
 
-    /// With how many members this node exchanges vitals: with all, unless there are more than
-    /// [`circle::CIRCLE_MAX`].
+    /// Returns the number of members with which this node exchanges metadata: all of them, unless
+    /// there are more than [`circle::CIRCLE_MAX`].
     pub fn circle(&self) -> usize {
         *self.circle.borrow()
     }
 
-    /// As [`Self::circle`], as a value to wait on.
+    /// Returns a watch channel of [`Self::circle`].
     pub fn circle_changes(&self) -> watch::Receiver<usize> {
         self.circle.clone()
     }
 
-    /// Ends the task, also while there are other handles.
+    /// Ends the task, even if other handles exist.
     pub async fn stop(&self) {
-        // An error means that the task is gone already, or was told to end already.
+        // An error means that the task has ended or is already stopping.
         let _ = self.alive.try_send(());
         self.ended().await;
     }
@@ -210,32 +209,33 @@ struct Task<M> {
     messages: M,
     members: watch::Receiver<BTreeSet<NodeId>>,
     own: watch::Receiver<Vitals>,
-    /// The nodes whose messages are taken in, and how many of each may come: the circle, and the nodes
-    /// in whose circle this node may be.
+    /// Token buckets for the accepted senders: this node's peer subset, and nodes whose subset may
+    /// include this node.
     acquainted: BTreeMap<NodeId, Bucket>,
-    /// The members with which this node begins exchanges, and whose vitals it keeps.
+    /// The peer subset: the members with which this node starts exchanges and whose metadata it
+    /// stores.
     circle: Vec<NodeId>,
     all: watch::Sender<AllVitals>,
     sizes: watch::Sender<usize>,
-    /// How many leading bits all ids of the circle share.
+    /// The number of leading bits that all ids in the subset share.
     shared_bits: u32,
-    /// How many exchanges this node began.
+    /// The number of exchanges started.
     turns: u32,
-    /// The silent member that was greeted last.
+    /// The silent member that was contacted last.
     greeted: Option<NodeId>,
     kept: watch::Receiver<Kept>,
-    /// What this node said of itself last, and when.
+    /// This node's last signed metadata, and when it was signed.
     said: (Vitals, Instant),
-    /// How many exchanges still follow in quick succession.
+    /// The number of remaining fast exchanges.
     lively: u32,
-    /// The members with which the latest exchanges were begun.
+    /// The partners of the latest exchanges.
     spoken: Vec<NodeId>,
 }
 
 impl<M: Messages> Task<M> {
     async fn run(mut self, mut inbox: mpsc::Receiver<Received>, mut handles: mpsc::Receiver<()>) {
-        // News that came a moment ago are published at `look`; it is `None` where there are no
-        // news.
+        // `turn` is the time of the next exchange, and `look` the time to publish received updates,
+        // if there are any.
         let (mut turn, mut look) = (Instant::now(), None);
         loop {
             tokio::select! {
@@ -262,8 +262,7 @@ impl<M: Messages> Task<M> {
                     self.speak();
                     let lively = circle::pause(self.book.entries());
                     let pause = if self.lively > 0 { lively } else { QUIET_PAUSE.max(3 * lively) };
-                    // The pause is random, so that nodes that started together do not speak
-                    // together.
+                    // Add jitter, so that nodes that started together do not send in lockstep.
                     turn = Instant::now() + pause.mul_f64(rand::random_range(0.75..1.25));
                 }
             }
@@ -278,7 +277,7 @@ impl<M: Messages> Task<M> {
         KEPT + self.started.elapsed()
     }
 
-    /// Takes over the roster's members.
+    /// Recomputes the peer subset from the roster.
     fn learn_members(&mut self) {
         let members = self.members.borrow_and_update().clone();
         self.shared_bits = circle::shared_bits(members.len(), self.shared_bits);
@@ -296,7 +295,7 @@ impl<M: Messages> Task<M> {
         self.circle = circle.into_iter().collect();
     }
 
-    /// Takes a message in and answers it. Tells whether it brought news.
+    /// Handles a message and sends any response. Returns whether it contained updates.
     fn hear(&mut self, Received { from, bytes }: Received) -> bool {
         let now = self.now();
         let Some(left) = self.acquainted.get_mut(&from) else { return false };
@@ -322,13 +321,13 @@ impl<M: Messages> Task<M> {
         }
     }
 
-    /// Signs what this node says of itself now.
+    /// Signs this node's current metadata.
     fn say(&mut self) {
         self.said = (self.own.borrow().clone(), Instant::now());
         self.book.tell(&self.said.0);
     }
 
-    /// Says what is urgent, unless this node has just spoken among many members.
+    /// Signs an urgent update, subject to the rate limit for large clusters.
     fn say_what_is_urgent(&mut self) {
         if self.own.borrow().is_urgent_after(&self.said.0) {
             let members = if self.kept.borrow().is_partial { self.book.entries() - 1 } else { 0 };
@@ -339,7 +338,7 @@ impl<M: Messages> Task<M> {
         }
     }
 
-    /// Begins an exchange.
+    /// Starts an exchange.
     fn speak(&mut self) {
         self.say_what_is_urgent();
         self.turns = self.turns.wrapping_add(1);
@@ -361,8 +360,8 @@ impl<M: Messages> Task<M> {
         self.lively = self.lively.saturating_sub(1);
     }
 
-    /// The members of the circle with which this node may begin an exchange: the kept ones that are
-    /// alive, or else any.
+    /// Returns the candidates for an exchange: the subset's live members in the active view, or
+    /// else the whole subset.
     fn partners(&self) -> Vec<NodeId> {
         let kept = self.kept.borrow();
         let inside = kept.alive.iter().filter(|node| self.circle.binary_search(node).is_ok());
@@ -371,8 +370,8 @@ impl<M: Messages> Task<M> {
         if partners.is_empty() && !waits_for_kept { self.circle.clone() } else { partners }
     }
 
-    /// The member to exchange with next: at random one that was heard of lately, and every
-    /// [`SILENT_TURN`] turns a silent one, in turn.
+    /// Picks the next partner: a random recently heard member, or every [`SILENT_TURN`] rounds the
+    /// next silent one.
     fn next(&mut self) -> Option<NodeId> {
         let partners = self.partners();
         let next = self.kept.borrow().next.filter(|next| partners.contains(next));
@@ -393,7 +392,7 @@ impl<M: Messages> Task<M> {
         self.greeted
     }
 
-    /// Publishes what is known now.
+    /// Expires old records and publishes the rest.
     fn publish(&mut self) {
         let (now, then) = (self.now(), Instant::now());
         self.book.forget(now);

@@ -1,4 +1,4 @@
-//! Vitals over queues in memory, under paused time.
+//! Tests of metadata gossip over in-memory queues, with paused time.
 
 use std::sync::Mutex as StdMutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,11 +8,11 @@ use peerage_model::vitals::MESSAGE_MAX;
 
 use super::*;
 
-/// The queues between nodes, and what went through them.
+/// The in-memory network, with traffic counters.
 #[derive(Default)]
 struct Net {
     inboxes: StdMutex<BTreeMap<NodeId, mpsc::Sender<Received>>>,
-    /// No message passes between these nodes and the others.
+    /// The nodes on one side of a partition.
     cut: StdMutex<BTreeSet<NodeId>>,
     messages: AtomicU64,
     bytes: AtomicU64,
@@ -63,12 +63,12 @@ fn fleet(of: u8) -> (Arc<Net>, Vec<Node>) {
     (net, nodes)
 }
 
-/// Waits until `node` has vitals of `about` that satisfy `holds`, for 20 s at most.
+/// Waits at most 20 s until `node` has metadata of `about` that satisfies `holds`.
 async fn until(node: &Node, about: NodeId, holds: impl Fn(&Vital) -> bool) -> Vital {
     within(node, about, Duration::from_secs(20), holds).await
 }
 
-/// As [`until`], for `bound` at most.
+/// Like [`until`], with the timeout `bound`.
 async fn within(
     node: &Node,
     about: NodeId,
@@ -108,7 +108,7 @@ async fn a_silent_nodes_vitals_grow_old_and_a_restarted_ones_are_new() {
     drop(nodes.remove(0));
     net.inboxes.lock().unwrap().remove(&id(0));
     tokio::time::sleep(Duration::from_secs(600)).await;
-    // The last sign of life may have come through the third node, a few exchanges later.
+    // The last update may have arrived through the third node, a few exchanges later.
     let age = nodes[0].vitals.all().borrow()[&id(0)].age();
     assert!(age > Duration::from_secs(540), "{age:?}");
     assert!(nodes[0].vitals.all().borrow()[&id(2)].age() < RENEWAL + 3 * QUIET_PAUSE);
@@ -145,7 +145,7 @@ async fn noise_and_strangers_do_no_harm() {
     until(&nodes[0], id(1), |vital| vital.vitals.load1 == Some(4.5)).await;
 }
 
-/// A member that asks without end keeps nobody busy, and the others are heard.
+/// A flooding member is rate-limited and does not block the others.
 #[tokio::test(start_paused = true)]
 async fn a_member_that_floods_is_answered_now_and_then() {
     let (net, nodes) = fleet(3);
@@ -203,9 +203,8 @@ async fn of_1500_members_each_exchanges_vitals_with_its_circle_and_nothing_dies(
     assert!(net.longest.load(Ordering::Relaxed) <= MESSAGE_MAX as u64);
 }
 
-/// Between 308 and 384 members, a node that had more members before has a circle half as large as a
-/// node that had fewer before. Such a node once refused all messages of the other one: they named
-/// the other half of the members, too, or came from a member of that half.
+/// Between 308 and 384 members, hysteresis can give one node a subset half as large as another's.
+/// It must still accept messages that list the other half of the members or come from that half.
 #[tokio::test(start_paused = true)]
 async fn a_node_answers_those_whose_circle_is_wider_than_its_own() {
     let more: BTreeSet<NodeId> = (0..400).map(numbered).collect();
@@ -229,7 +228,7 @@ async fn a_node_answers_those_whose_circle_is_wider_than_its_own() {
         let to = net.inboxes.lock().unwrap()[&node.id].clone();
         to.send(Received { from: asker, bytes: asks.ask().into() }).await.unwrap();
         let answered = async {
-            // The node also asks by itself, which brings no news.
+            // Skip the node's own requests, which contain no updates.
             while !asks
                 .hear(KEPT, node.id, &inbox.recv().await.expect("the node runs").bytes)
                 .unwrap()
@@ -266,7 +265,7 @@ async fn an_idle_fleet_says_little() {
     net.messages.store(0, Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(60)).await;
     let messages = net.messages.load(Ordering::Relaxed) as f64 / 32.0 / 60.0;
-    // A node begins an exchange in half a minute: a question and an answer.
+    // Each node starts one exchange per 30 seconds: a request and a response.
     assert!((0.04..0.1).contains(&messages), "{messages}");
 }
 
@@ -292,7 +291,7 @@ fn numbered(n: u32) -> NodeId {
     key(n).node_id()
 }
 
-/// What a node of that number says to the others.
+/// Returns a metadata table for node number `n`.
 fn asking(n: u32) -> Book {
     Book::new(key(n), DataCenterId([1; 16]), 1, &Vitals::default())
 }

@@ -1,4 +1,4 @@
-//! One-time codes: given to users, and taken from them.
+//! Enables and disables TOTP for users.
 
 use peerage_api::access::{CodesOfUser, SetCodes};
 use peerage_api::{ApiError, ErrorCode};
@@ -30,7 +30,8 @@ impl Serve<SetCodes> for Agent {
     }
 }
 
-/// Checks that nobody takes the place of codes that are in force with an open session and the password.
+/// Rejects replacing an active TOTP key from the user's own session, which would need only the
+/// session and the password.
 fn may_begin(caller: &Caller, account: &Account) -> Answer<()> {
     if account.codes.is_none() || !is_own_session(caller, account) {
         return Ok(());
@@ -40,7 +41,7 @@ fn may_begin(caller: &Caller, account: &Account) -> Answer<()> {
 }
 
 impl Agent {
-    /// Puts a key in force that an app has.
+    /// Activates a TOTP key that the user has added to an authenticator app.
     async fn begin_codes(
         &self,
         caller: &Caller,
@@ -72,7 +73,8 @@ impl Agent {
             let (field, text) = (Codes::key_field(), json!(key.text()));
             let key = sealer.seal(&path, &field, &text, &mut rand::rng());
             let mut edit = Codes::anew(account.codes.as_ref(), &account.id, key, &shown, &given);
-            // Who is signed in by the password alone may be a thief.
+            // End existing sessions: one that was opened with the password alone may be an
+            // attacker's.
             edit.set.extend(changing(sight, account.id, &signed_out()).1.set);
             Ok(((), [(path, edit)].into_iter().chain(sealer.made()).collect()))
         };
@@ -80,7 +82,7 @@ impl Agent {
         Ok(CodesOfUser { name, in_force: true, key: None, url: None, recovery })
     }
 
-    /// Lets a user sign in by its password alone.
+    /// Disables TOTP, so that the user signs in with the password alone.
     async fn end_codes(&self, caller: &Caller, mut request: SetCodes) -> Answer<CodesOfUser> {
         let name = self.confirm_own(caller, &mut request.user, request.current.take()).await?;
         let policy = self.sign_in.rights().policy();

@@ -1,4 +1,4 @@
-//! Grants: made, listed and ended.
+//! Handlers that add, list and remove grants.
 
 use peerage_api::access::{self as api, AddGrant, ListGrants, RemoveGrant};
 use peerage_api::{ApiError, ErrorCode};
@@ -14,7 +14,7 @@ use crate::api::failure::unresolved;
 use crate::api::settings::lasting;
 use crate::api::{Agent, Answer, List, Serve};
 
-/// What the ids of the default grants begin with.
+/// Prefix of the IDs of default grants.
 const DEFAULT: &str = "default:";
 
 impl Serve<ListGrants> for Agent {
@@ -49,7 +49,7 @@ fn shown(grant: &Grant, policy: &Policy) -> api::Grant {
     }
 }
 
-/// For whom a grant is, as a request names it.
+/// Parses a grantee such as `user:NAME` or `local:root@NODE`.
 fn grantee(text: &str, access: &Access, roster: &Roster) -> Answer<Grantee> {
     let wrong = || {
         let message =
@@ -140,8 +140,8 @@ impl Serve<RemoveGrant> for Agent {
                 Some(until_ms) => Grant::resting(touch, until_ms),
                 None => Grant::ending(touch),
             };
-            // A default ends with the first grant that takes its place; so it gets one, which has
-            // ended, too.
+            // A default grant lapses as soon as an explicit grant replaces it, so write a
+            // replacement that has already ended.
             if let Some(rank) = request.id.strip_prefix(DEFAULT) {
                 if until_ms.is_some() {
                     let message = "what holds by default cannot be ended for a trial";

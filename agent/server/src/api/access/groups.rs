@@ -1,4 +1,4 @@
-//! Groups and roles: added, changed and removed.
+//! Handlers that list, add, change and remove groups and roles.
 
 use peerage_api::access::{
     self as api, AddGroup, AddRole, Gone, ListGroups, ListRoles, RemoveGroup, RemoveRole, SetGroup,
@@ -89,7 +89,7 @@ impl Serve<SetGroup> for Agent {
     }
 }
 
-/// Checks that a group would not stand in itself, or in a row of too many, one in the other.
+/// Checks that the edits neither make the group contain itself nor nest it too deeply.
 fn check_nesting(sight: &Sight<'_>, id: GroupId, edits: &Edits) -> Answer<()> {
     let after = sight.access.edited(sight.replica, edits, Hlc::at(sight.touch.at_ms));
     if after.nesting_of_group(id) <= NESTING_MAX {
@@ -184,7 +184,7 @@ impl Serve<AddRole> for Agent {
     }
 }
 
-/// The role of its own that a request names.
+/// Looks up a custom role by name. Built-in roles are rejected.
 fn meant<'a>(access: &'a Access, name: &str) -> Answer<&'a OwnRole> {
     match access.role_named(name) {
         Some(RoleRef::Own(id)) => {

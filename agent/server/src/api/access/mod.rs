@@ -1,4 +1,4 @@
-//! Users, groups, roles, grants, tokens and sessions, on request: the rule is
+//! Handlers for users, groups, roles, grants, tokens and sessions. The access model is in
 //! `peerage_model::access`.
 
 mod codes;

@@ -1,4 +1,4 @@
-//! The caller itself, and the sessions in which people are signed in.
+//! Handlers for the caller's identity, sign-in links and sessions.
 
 use std::collections::BTreeSet;
 
@@ -75,7 +75,7 @@ impl Serve<MakeLink> for Agent {
         if hosts.is_empty() {
             hosts.push("localhost".to_owned());
         }
-        // The secret stands behind the '#', which browsers send to nobody and no log holds.
+        // The secret goes in the URL fragment, which browsers do not send and so no log records.
         let port = address.port();
         let mut urls =
             hosts.into_iter().map(|host| format!("https://{host}:{port}/sign-in#{secret}"));
@@ -84,13 +84,13 @@ impl Serve<MakeLink> for Agent {
     }
 }
 
-/// Whose sessions are meant.
+/// The user whose sessions are selected.
 enum Whose {
-    /// Those of a user of the Data Center.
+    /// A cluster user.
     User(UserId),
-    /// Those of a user of this host.
+    /// A Unix user of this host, by UID.
     Local(u32),
-    /// None: the caller is a user of another host.
+    /// Matches no session: the caller is a Unix user of another host.
     Nobodys,
 }
 
@@ -113,8 +113,8 @@ impl Whose {
 }
 
 impl Agent {
-    /// The sessions of a user, or else of the caller, as far as the nodes that answer have seen them;
-    /// the one that was used last first.
+    /// Lists the sessions of `user`, or of the caller, from all nodes that respond, most recently
+    /// used first.
     async fn sessions_of(
         &self,
         caller: &Caller,
@@ -136,7 +136,7 @@ impl Agent {
             let told = self.listed_by_others(caller, &path, |_| true).await;
             sessions.extend(told.into_iter().map(|(_, session)| session));
         }
-        // Times of this form sort as texts. Of one session the latest use counts.
+        // RFC 3339 times sort as strings. Keep only the latest use of each session.
         sessions.sort_by(|a, b| b.used.cmp(&a.used));
         let mut told = BTreeSet::new();
         sessions.retain(|session| told.insert(session.id.clone()));
@@ -182,7 +182,7 @@ impl Serve<EndSession> for Agent {
             ApiError::new(ErrorCode::Internal, format!("{} is no id of a session", session.id))
         })?;
         if let Whose::User(user) = whose {
-            // From here on this user is meant, whoever else may take the name.
+            // Refer to the user by ID from here on, in case the name is reassigned.
             let named = request.user.map(|_| user.to_string());
             let request = EndSession { user: named, ..request };
             write(self, caller, request, move |sight, _| Ok(((), vec![ending(sight, user, id)])))
@@ -193,24 +193,24 @@ impl Serve<EndSession> for Agent {
     }
 }
 
-/// The edit that ends a session on all nodes.
+/// Returns the edit that ends a session on all nodes.
 fn ending(sight: &Sight<'_>, user: UserId, session: SessionId) -> (Path, Edit) {
-    // However long it has lasted, it would be over by then.
+    // The session expires by this time at the latest.
     let ends_ms = sight.touch.at_ms.saturating_add(LASTS_MAX.as_millis() as u64);
     match sight.access.ending(session, ends_ms, sight.touch.at_ms) {
         Some(edit) => (Subject::Ended.path(), edit),
-        // So many were ended one by one today that no more can be recorded.
+        // The list of ended sessions is full, so end all sessions of the user instead.
         None => changing(sight, user, &signed_out()),
     }
 }
 
 impl Agent {
-    /// Ends the session in which a caller asks, if it asks in one: everyone may do that. Where the other
-    /// nodes cannot be told now, this node still refuses it.
+    /// Ends the caller's current session, if any. Needs no privilege. If the change cannot be
+    /// replicated now, this node still rejects the session.
     pub async fn sign_out(&self, caller: &Caller) {
         let Some(session) = caller.session() else { return };
         self.sign_in.end(session);
-        // The session of a user of this host holds here alone.
+        // The session of a Unix user is valid only on this node.
         let Whose::User(user) = Whose::of(caller) else { return };
         let end = move |sight: &Sight<'_>| Ok(((), vec![ending(sight, user, session)]));
         if let Err(error) = write_unjudged(self, caller, end).await {

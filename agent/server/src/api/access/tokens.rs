@@ -1,4 +1,4 @@
-//! API tokens: made, listed and revoked.
+//! Handlers that create, list and revoke API tokens.
 
 use peerage_api::access::{self as api, CreateToken, CreatedToken, ListTokens, RevokeToken};
 use peerage_api::{ApiError, ErrorCode, Span};
@@ -10,7 +10,7 @@ use peerage_types::id::TokenId;
 use super::writing::{Sight, ends_ms, free_name, meant, nobody, write};
 use crate::api::{Agent, Answer, List, Serve};
 
-/// How long a token lasts if nobody says otherwise.
+/// Default lifetime of a token, in seconds.
 const LASTS_S: u64 = 90 * 24 * 3600;
 
 impl Serve<ListTokens> for Agent {
@@ -32,12 +32,12 @@ pub(super) fn shown(token: &Token, policy: &Policy) -> api::Token {
         scopes: token.scopes.iter().map(|scope| access.name_of_scope(scope, roster)).collect(),
         created: rfc3339(token.made_ms),
         expires: token.expires_ms.map(rfc3339),
-        // Uses are recorded by the hour.
+        // The last use is recorded only to the hour, so it can precede the creation time.
         used: token.used_ms.map(|used_ms| rfc3339(used_ms.max(token.made_ms))),
     }
 }
 
-/// A scope as a request names it.
+/// Parses a token scope: `read`, `all`, `secrets` or `ROLE@PATH`.
 fn scope(text: &str, access: &Access, roster: &Roster) -> Answer<Scope> {
     match text {
         "read" => return Ok(Scope::Read),
@@ -50,7 +50,7 @@ fn scope(text: &str, access: &Access, roster: &Roster) -> Answer<Scope> {
             "write read, secrets, all, or ROLE@PATH, such as SettingsEditor@/settings/storage",
         )
     };
-    // A role's name may hold an '@', and a path begins with '/'.
+    // Split at "@/", because a role name may contain '@'.
     let at = text.find("@/").ok_or_else(|| wrong(format!("{text:?} is no scope")))?;
     let (role, path) = (&text[..at], &text[at + 1..]);
     let role = access.role_named(role).ok_or_else(|| nobody("role", role))?;

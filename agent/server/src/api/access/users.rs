@@ -1,4 +1,4 @@
-//! Users: added, changed, removed, and asked about.
+//! Handlers that list, add, change and remove users, and check their permissions.
 
 use std::mem;
 
@@ -47,32 +47,32 @@ fn shown(account: &Account, access: &Access) -> api::User {
     }
 }
 
-/// How many recovery codes a user has left; `None` where it signs in without codes.
+/// Returns the number of unused recovery codes, or `None` if the user has no TOTP.
 pub(super) fn codes_left(account: &Account) -> Option<u32> {
     account.codes.as_ref().map(|codes| u32::try_from(codes.recovery_left()).unwrap_or(u32::MAX))
 }
 
-/// The user as it is now.
+/// Returns the user's API representation after a write.
 fn now((id, policy): (UserId, Policy)) -> Answer<api::User> {
     let account = policy.access.account(&id);
     let account = account.ok_or_else(|| nobody("user", &policy.access.name_of(&id)))?;
     Ok(shown(account, &policy.access))
 }
 
-/// A text that no session had before.
+/// Returns a random session generation. Storing it invalidates the user's existing sessions.
 fn generation() -> String {
     data_encoding::HEXLOWER.encode(&rand::random::<[u8; 8]>())
 }
 
-/// The names that no other user may have. Every host has a root, so one of the Data Center would pass
-/// for it in the history.
+/// Returns the user names that are taken. `root` is reserved, because the history would not
+/// distinguish it from a host's root user.
 fn taken(access: &Access, but: Option<UserId>) -> impl Iterator<Item = &str> {
     let others = access.accounts().filter(move |account| Some(account.id) != but);
     others.map(|account| account.name.shown.as_str()).chain(["root"])
 }
 
 impl Agent {
-    /// The hash of a new password, if it is no weak one.
+    /// Checks the strength of a new password and hashes it.
     async fn hashed(&self, password: String, user: &str) -> Answer<String> {
         let policy = self.sign_in.rights().policy();
         let names = [user, &policy.roster.datacenter_name, &policy.roster.name_of(&policy.me)];
@@ -191,11 +191,11 @@ impl Serve<ChangePassword> for Agent {
 }
 
 impl Agent {
-    /// Checks that a caller who handles its own keys shows its password, where it has one. A token that
-    /// may handle keys stands for the password.
+    /// Verifies the current password if a user changes their own credentials in a session. Skipped
+    /// if the account has no password, or if the caller uses a token with the necessary privilege.
     ///
-    /// It returns the name of the user, and puts the id in its place: so this user is meant also where
-    /// somebody else takes the name meanwhile.
+    /// Returns the user's name and replaces `user` with the ID, so that the request still refers to
+    /// the same account if the name is reassigned meanwhile.
     pub(super) async fn confirm_own(
         &self,
         caller: &Caller,
@@ -219,18 +219,18 @@ impl Agent {
     }
 }
 
-/// Whether a user asks in a session about itself.
+/// Returns whether the caller is signed in as `account` through a session.
 pub(super) fn is_own_session(caller: &Caller, account: &Account) -> bool {
     let is_own = |user: &User| user.id == account.id && matches!(user.by, Proof::Session { .. });
     caller.user().is_some_and(is_own)
 }
 
-/// The wish that ends all sessions of a user.
+/// Returns an update that ends all sessions of a user.
 pub(super) fn signed_out() -> Wish {
     Wish { generation: Some(generation()), ..Wish::default() }
 }
 
-/// The edit that changes the record of a user.
+/// Returns the edit that applies an update to a user's record.
 pub(super) fn changing(sight: &Sight<'_>, user: UserId, wish: &Wish) -> (Path, Edit) {
     let subject = Subject::User(user);
     (subject.path(), Access::changing(sight.replica, subject, wish))

@@ -1,5 +1,5 @@
-//! Writes to the records of who may do what: judged, decided and written in one transaction, so that no
-//! name is given twice on this node, and never so that all administrators are locked out.
+//! Writes to the access-control records. Authorization, validation and the write share one
+//! transaction, so this node never assigns a name twice or locks out all administrators.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use peerage_types::time::Hlc;
 use crate::api::failure::{member, not_transacted};
 use crate::api::{Agent, Answer, admit_operation};
 
-/// What a decision about the records sees.
+/// The state that an access-control transaction reads.
 pub(super) struct Sight<'a> {
     pub(super) replica: &'a Replica,
     pub(super) access: &'a Access,
@@ -23,10 +23,10 @@ pub(super) struct Sight<'a> {
     pub(super) touch: &'a Touch,
 }
 
-/// Writes what `decide` decides about the request; returns its answer with the policy after it.
+/// Commits the edits that `decide` returns. Returns its result and the policy after the write.
 ///
-/// The rights are checked here once more: since the request came in, they may have changed, and so may
-/// the names that it gives.
+/// Privileges are checked again inside the transaction, because they, or the names in the request,
+/// may have changed since the request arrived.
 pub(super) async fn write<O: Operation, T: Send + 'static>(
     agent: &Agent,
     caller: &Caller,
@@ -41,7 +41,7 @@ pub(super) async fn write<O: Operation, T: Send + 'static>(
     write_unjudged(agent, caller, judged).await
 }
 
-/// Writes what `decide` decides, whatever rights the caller has.
+/// Commits the edits that `decide` returns, without checking the caller's privileges.
 pub(super) async fn write_unjudged<T: Send + 'static>(
     agent: &Agent,
     caller: &Caller,
@@ -51,7 +51,7 @@ pub(super) async fn write_unjudged<T: Send + 'static>(
     let actor = caller.actor();
     let policy = agent.sign_in.rights().policy();
     let touch = Touch { by: membership.me, actor: actor.clone(), at_ms: policy.now_ms };
-    // Root can always let people in again.
+    // Root can always restore access, so it may lock out all administrators.
     let may_lock_out = match caller {
         Caller::Process(process) => policy.host.rank(process) == Rank::Root,
         _ => false,
@@ -85,7 +85,7 @@ pub(super) fn bad_name(error: &BadName) -> ApiError {
     ApiError::new(ErrorCode::BadRequest, error.to_string())
 }
 
-/// Checks a new name, which none of these may have.
+/// Validates a new name and checks that it is not in `taken`.
 pub(super) fn free_name<'a>(
     text: &str,
     what: &str,
@@ -99,14 +99,14 @@ pub(super) fn free_name<'a>(
     Ok(name)
 }
 
-/// The answer where a name is nobody's.
+/// Returns the error for an unknown name.
 pub(super) fn nobody(what: &str, name: &str) -> ApiError {
     let name: String = name.chars().take(80).collect();
     let message = format!("there is no {what} {name:?}");
     ApiError::new(ErrorCode::NotFound, message).hint(format!("`peerage {what} list` shows them"))
 }
 
-/// The answer where a text is longer than is kept.
+/// Checks that `text` has at most `chars_max` characters.
 pub(super) fn bounded(what: &str, text: Option<&str>, chars_max: usize) -> Answer<()> {
     match text.map(|text| text.chars().count()) {
         Some(length) if length > chars_max => {
@@ -117,13 +117,13 @@ pub(super) fn bounded(what: &str, text: Option<&str>, chars_max: usize) -> Answe
     }
 }
 
-/// The groups that these names mean.
+/// Resolves group names to IDs.
 pub(super) fn groups(access: &Access, names: &[String]) -> Answer<Vec<GroupId>> {
     let group = |name: &String| access.group_named(name).ok_or_else(|| nobody("group", name));
     names.iter().map(|name| Ok(group(name)?.id)).collect()
 }
 
-/// The groups among `of` that these names mean.
+/// Resolves group names to IDs, among the groups in `of` only.
 pub(super) fn groups_to_quit(
     access: &Access,
     of: &Groups,
@@ -133,7 +133,8 @@ pub(super) fn groups_to_quit(
     names.iter().map(group).collect()
 }
 
-/// Checks that no forbid goes by a group or a role, so that nobody takes the loss of these for its end.
+/// Checks that no deny rule depends on this group or role, since removing it would silently lift
+/// the rule.
 pub(super) fn keeps_forbids(sight: &Sight<'_>, subject: Subject) -> Answer<()> {
     let Some(forbid) = sight.access.forbids_of(subject).next() else { return Ok(()) };
     let told = forbid.told(sight.access, &sight.policy.roster);
@@ -143,20 +144,20 @@ pub(super) fn keeps_forbids(sight: &Sight<'_>, subject: Subject) -> Answer<()> {
     Err(ApiError::new(ErrorCode::Refused, message).hint(hint))
 }
 
-/// The edits that remove a subject, with the number of those that end what was for it.
+/// Returns the number of dependent records that end with a subject, and the edits that remove it.
 pub(super) fn removing(sight: &Sight<'_>, subject: Subject) -> Answer<(u32, Edits)> {
     keeps_forbids(sight, subject)?;
     let edits = sight.access.removing(sight.replica, subject, sight.touch);
     Ok((u32::try_from(edits.len() - 1).unwrap_or(u32::MAX), edits))
 }
 
-/// When a span from now ends, in milliseconds since 1970; a span of zero means never.
+/// Returns the Unix time in milliseconds at which `span` expires. A zero span never expires.
 pub(super) fn ends_ms(span: Span, now_ms: u64) -> Option<u64> {
     let span_ms = span.duration().as_millis() as u64;
     (span_ms > 0).then(|| now_ms.saturating_add(span_ms))
 }
 
-/// The user that a request names.
+/// Looks up the user that a request names.
 pub(super) fn meant<'a>(access: &'a Access, name: &str) -> Answer<&'a Account> {
     access.account_named(name).ok_or_else(|| nobody("user", name))
 }

@@ -1,4 +1,4 @@
-//! Accounts at CAs.
+//! Handlers for ACME accounts.
 
 use peerage_api::certs::{
     AccountState, AcmeAccount, AddAccount, DeactivateAccount, Dropped, GetAccount, ListAccounts,
@@ -17,7 +17,7 @@ use crate::api::agent::to_the_end;
 use crate::api::failure::{member, not_written};
 use crate::api::{Agent, Answer, List, Serve};
 
-/// What is said where the CA did not answer after a key was committed.
+/// Hint for when the CA does not respond after a key has been committed.
 const GOES_ON: &str = "the nodes go on trying: `peerage acme account list` tells how it stands";
 
 impl Serve<ListAccounts> for Agent {
@@ -67,7 +67,8 @@ impl Serve<AddAccount> for Agent {
             .hint("get a key id and a key from the CA, and give --eab-kid and --eab-hmac-key"));
         }
         let is_new = before.url.is_none();
-        // Terms without a web address, such as pebble's `data:` URL, stand in the directory itself.
+        // For terms without an HTTP URL, such as pebble's `data:` URL, record the URL of the
+        // directory that contains them.
         let place = |url: String| if url.starts_with("http") { url } else { directory.clone() };
         let mut edit = edit_of(json!({
             "directory": directory,
@@ -98,7 +99,7 @@ impl Serve<AddAccount> for Agent {
     }
 }
 
-/// The directory that a request means.
+/// Returns the ACME directory URL for a request, resolving the names of well-known CAs.
 fn directory_of(request: &AddAccount, before: Option<&Account>) -> Answer<String> {
     let given = request.directory.as_deref().or(before.map(|account| account.directory.as_str()));
     let given = given.unwrap_or(DIRECTORIES[0].0);
@@ -148,7 +149,7 @@ impl Serve<RolloverAccount> for Agent {
             offered.ok_or_else(|| refused("this CA changes no keys: add another account"))?;
             let key = x509::generate(KeyType::P256).map_err(failed)?;
             let (path, edit) = (path_of(ACCOUNTS, &name)?, edit_of(json!({"next-key": key}))?);
-            // The CA may have heard of a key that another caller wrote meanwhile.
+            // Keep a next key that another caller wrote meanwhile: the CA may already know it.
             let unless_begun = move |replica: &Replica, _: &_| {
                 let begun = replica.document(&path).and_then(|document| document.value("next-key"));
                 Ok(begun.is_none().then_some((path, edit)).into_iter().collect())
@@ -193,7 +194,7 @@ impl Agent {
         catalog.account(name).cloned().map_err(refused)
     }
 
-    /// A conversation with the CA of an account that can be used.
+    /// Opens an ACME client for an account, which must be valid.
     async fn acme_client(&self, name: &str) -> Answer<Client> {
         match state(&self.acme_account(name)?) {
             AccountState::Valid => self.office()?.client(name).await.map_err(failed),
@@ -219,7 +220,7 @@ impl Agent {
     async fn shown_account(&self, caller: &Caller, name: &str) -> Answer<AcmeAccount> {
         let (office, account) = (self.office()?, self.acme_account(name)?);
         let (catalog, path) = (office.fleet().catalog, path_of(ACCOUNTS, name)?);
-        // The signed change that wrote the terms tells who agreed.
+        // The signed change that wrote `tos_url` records who agreed to the terms.
         let agreement = move |replica: &Replica| {
             let mut fields = replica.document(&path)?.fields();
             let (.., change) = fields.find(|(field, ..)| field.as_str() == "tos_url")?;

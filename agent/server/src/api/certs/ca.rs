@@ -1,4 +1,4 @@
-//! Makes, shows and rotates the Data Center's own CA.
+//! Handlers that create, show and rotate the cluster's internal CA.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,7 +18,7 @@ use super::documents::{edit_of, failed, path_of, refused, wrong};
 use crate::api::failure::{member, not_written};
 use crate::api::{Agent, Answer, Serve};
 
-/// The name of the certificate for the pages.
+/// Name of the certificate for the web UI.
 const PAGES: &str = "pages";
 
 impl Serve<GetCa> for Agent {
@@ -89,14 +89,14 @@ impl Serve<RotateCa> for Agent {
 }
 
 impl Agent {
-    /// The fields that begin a rotation.
+    /// Returns the fields that start a root rotation.
     async fn rotated(
         &self,
         fleet: &Fleet,
         authority: &Authority,
         permit: Vec<String>,
     ) -> Answer<Value> {
-        // Some clients may trust the new root alone by now.
+        // Do not replace the new root: some clients may already trust only that one.
         if authority.next_key.is_some() && !self.is_next_root_exposed().await? {
             return Err(refused("a rotation is under way").hint(
                 "`peerage ca rotate --finish` ends it, once all clients trust the new root",
@@ -108,7 +108,8 @@ impl Agent {
         let wished =
             [authority.permitted.clone(), authority.next_permitted.clone(), permit].concat();
         let permitted = (!wished.is_empty()).then(|| {
-            // A member that was taken over may give any domain as its address.
+            // Do not permit domains from members' addresses: a compromised member can advertise any
+            // domain.
             let known = Authority::constraints(&wished, &Default::default());
             let mut all = Authority::constraints(&wished, &fleet.roster);
             all.retain(|it| known.contains(it) || it.contains('/') || !it.contains('.'));
@@ -125,7 +126,7 @@ impl Agent {
         }))
     }
 
-    /// The fields that end it.
+    /// Returns the fields that finish a root rotation.
     async fn finished(&self, fleet: &Fleet, authority: &Authority, force: bool) -> Answer<Value> {
         if authority.next_key.is_none() {
             return Err(refused("no rotation is under way").hint("`peerage ca rotate` begins one"));
@@ -153,7 +154,7 @@ impl Agent {
         }))
     }
 
-    /// Writes the CA, unless another caller has changed its roots since they were `seen`.
+    /// Writes the CA, unless another caller has changed its roots since `seen` was read.
     async fn store_ca(
         &self,
         caller: &Caller,
@@ -202,7 +203,8 @@ fn new_root(fleet: &Fleet, permitted: Option<&[String]>) -> Answer<Root> {
     Root::new(&fleet.roster.datacenter_name, permitted, fleet.now_ms).map_err(failed)
 }
 
-/// The names of the nodes that have not deployed all their certificates from the newest root.
+/// Returns the names of the nodes that have not yet deployed all their certificates from the newest
+/// root.
 fn behind(fleet: &Fleet) -> Vec<String> {
     let specs =
         fleet.catalog.specs.iter().filter_map(|(name, it)| Some((name, it.value.as_ref().ok()?)));

@@ -23,7 +23,7 @@ impl Agent {
         self.certs.office().ok_or_else(standalone)
     }
 
-    /// The documents whose paths begin so, without their secrets, by the last part of their paths.
+    /// Returns the documents below `prefix` without their secrets, keyed by the last path segment.
     pub(super) async fn documents(&self, prefix: String) -> Answer<BTreeMap<String, Fields>> {
         let membership = member(&self.node)?;
         let roster = membership.roster();
@@ -38,14 +38,15 @@ impl Agent {
         membership.replica.read(look).await.map_err(not_written)
     }
 
-    /// Writes what `decide` answers with, as one commit, if it fits its sections.
+    /// Validates the edits that `decide` returns against their sections and writes them as one
+    /// commit.
     pub(super) async fn store(
         &self,
         caller: &Caller,
         decide: impl FnOnce(&Replica, &Views) -> Answer<Edits> + Send + 'static,
     ) -> Answer<()> {
         let decide = move |replica: &Replica, views: &Views, sight: &Sight| {
-            // Here a certificate or a plugin may change its type.
+            // These operations may change the type of a certificate or plugin.
             let options = WriteOptions { returns: Returns::OneField, ..WriteOptions::new(sight) };
             fitted(replica, decide(replica, views)?, options)
         };
@@ -69,7 +70,7 @@ impl Agent {
     }
 }
 
-/// The path of the document of this name in a section.
+/// Validates `name` and returns the path of that document in the section `root`.
 pub(super) fn path_of(root: &str, name: &str) -> Answer<Path> {
     if let Some(form) = Section::of(root).and_then(|section| section.id).filter(|it| !it.fits(name))
     {
@@ -78,7 +79,7 @@ pub(super) fn path_of(root: &str, name: &str) -> Answer<Path> {
     Path::setting(&format!("{root}{name}")).map_err(|error| bad_name(&error))
 }
 
-/// The edit that sets the members of a JSON object, and takes away those that are `null`.
+/// Converts a JSON object to an edit. Members that are `null` are unset.
 pub(super) fn edit_of(object: serde_json::Value) -> Answer<Edit> {
     let fields: Fields = serde_json::from_value(object).unwrap_or_default();
     let (unset, set): (BTreeMap<_, _>, _) =
@@ -86,7 +87,8 @@ pub(super) fn edit_of(object: serde_json::Value) -> Answer<Edit> {
     Ok(Edit { set, unset: unset.into_keys().collect(), ..Edit::default() })
 }
 
-/// The edit that sets and takes away fields. With another type, the fields of the old type go.
+/// Builds an edit that sets and unsets fields. If the type changes, it also unsets the fields of
+/// the old type.
 pub(super) fn change(
     replica: &Replica,
     path: &Path,

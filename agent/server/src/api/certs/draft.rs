@@ -1,4 +1,4 @@
-//! A certificate's document as a request would leave it, before anything is written.
+//! Validates a certificate's document as it would be after a request, before anything is written.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::documents::{change, path_of, refused, wrong};
 use crate::api::{Answer, admit, fitting};
 
-/// An edit, and what the document says after it.
+/// An edit, and the certificate spec that results from it.
 pub(super) struct Draft {
     pub(super) edit: (Path, Edit),
     pub(super) spec: Spec,
@@ -22,7 +22,7 @@ pub(super) struct Draft {
 /// What a draft is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// It needs no account and no plugin yet.
+    /// A dry run. The account and the plugin need not exist yet.
     Plan,
     Write,
 }
@@ -73,7 +73,8 @@ impl Draft {
         Ok(draft)
     }
 
-    /// Refuses a change of what happens on the hosts, unless the caller has the right for all certificates.
+    /// Rejects changes that affect the hosts (files, reload commands, web UI), unless the caller
+    /// may modify all certificates.
     pub(super) fn admitted(
         self,
         before: Option<&Spec>,
@@ -93,7 +94,8 @@ impl Draft {
         Ok(self)
     }
 
-    /// Refuses what no node could order, and a folder in which two certificates would replace each other.
+    /// Rejects a spec that no node could order, or whose directory overlaps that of another
+    /// certificate.
     fn check(&self, fleet: &Fleet, name: &str) -> Result<(), String> {
         let (spec, roster) = (&self.spec, &fleet.roster);
         if spec.disable {

@@ -1,5 +1,5 @@
-//! Takes over a certificate that another program ordered. Its setting and its record are one commit, so no node
-//! orders in between.
+//! Imports a certificate that another program ordered. The setting and the record are written in
+//! one commit, so that no node orders a certificate in between.
 
 use peerage_api::certs::{Cert, ImportCert};
 use peerage_host::clock::rfc3339;

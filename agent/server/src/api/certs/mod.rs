@@ -1,6 +1,7 @@
-//! Certificates, with their accounts, their plugins and the Data Center's CA.
+//! Handlers for certificates, ACME accounts and plugins, and the internal CA.
 //!
-//! These are settings, and are written by the same rules. An operation says what is wanted; the nodes do the rest.
+//! All of these are stored as settings and validated like them. A handler only writes the desired
+//! state, and the nodes reconcile it.
 
 mod accounts;
 mod ca;

@@ -17,10 +17,10 @@ use super::draft::{Draft, Purpose};
 use crate::api::failure::{member, not_written, unresolved};
 use crate::api::{Agent, Answer, List, Serve};
 
-/// For how many nodes a plan can be made.
+/// Maximum number of nodes in a plan.
 const PLANNED_MAX: u32 = 10_000;
 
-/// How long the answer waits for the nodes to revoke.
+/// How long a revoke request waits for the nodes to finish.
 const REVOKED_WITHIN: Duration = Duration::from_secs(70);
 
 impl Serve<ListCerts> for Agent {
@@ -99,7 +99,8 @@ impl Serve<OrderCert> for Agent {
             return Err(refused(format!("the certificate {name} has no CA that renews it"))
                 .hint(format!("import a new one, or run `peerage cert add {name} --ca ACCOUNT`")));
         }
-        // The request counts even if an earlier one came from a node whose clock is ahead.
+        // Use a timestamp after all earlier requests, which may come from a node whose clock is
+        // ahead.
         let earlier = slots.iter().filter_map(|slot| fleet.case(slot)).map(|case| case.asked_ms());
         let at_ms = earlier.map(|at_ms| at_ms.saturating_add(1)).fold(fleet.now_ms, u64::max);
         let slot =
@@ -180,13 +181,13 @@ impl Agent {
     }
 }
 
-/// Whether the rules know a certificate. A document of another node can be read a moment earlier, before it is on this
-/// node's disk, and would be shown as failing.
+/// Returns whether the catalog contains the certificate. A document from another node is readable
+/// shortly before it is on disk here, and would be shown as failing until then.
 fn is_known(fleet: &Fleet, name: &str) -> bool {
     fleet.catalog.specs.contains_key(name)
 }
 
-/// The setting of this name, and its slots: all, or that of one node.
+/// Looks up a certificate's spec and its slots: all of them, or only that of the node `on`.
 fn meant<'f>(fleet: &'f Fleet, name: &str, on: Option<&str>) -> Answer<(&'f Spec, Vec<Slot>)> {
     fleet.catalog.specs.get(name).ok_or_else(|| not_found(CERTS, name))?;
     let spec = fleet.catalog.spec(name).map_err(refused)?;

@@ -1,4 +1,4 @@
-//! Plugins, and their test without a CA.
+//! Handlers for ACME challenge plugins, including a test that needs no CA.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use super::documents::{change, failed, not_found, path_of, refused, wrong};
 use crate::api::agent::to_the_end;
 use crate::api::{Agent, Answer, List, Serve};
 
-/// For how long a test looks for its challenge at most, in seconds: DNS takes time, and HTTP does not.
+/// How long a test waits for its challenge to be visible, in seconds. DNS needs time to propagate,
+/// HTTP does not.
 const DNS_SECONDS_MAX: u64 = 90;
 const HTTP_SECONDS_MAX: u64 = 3;
 

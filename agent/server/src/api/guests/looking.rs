@@ -1,4 +1,4 @@
-//! Looking at guests.
+//! Read-only handlers for guests: list, tree, detail, watch and lookup by address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -20,10 +20,11 @@ use tokio::time::{sleep, timeout};
 use crate::api::calls::Target as Where;
 use crate::api::{Agent, Answer, Due, End, Items, List, Serve, Step, members};
 
-/// About how many bytes a guest takes in an answer.
+/// Estimated size of one guest in a response, in bytes.
 const GUEST_BYTES: usize = 1024;
 
-/// How long a stream gathers changes, and how long it waits at most until it looks again. A look renews the subscriptions.
+/// Debounce delay of a watch stream. `LOOK_EVERY` is the longest time between polls, each of which
+/// renews the subscriptions.
 const SETTLE: Duration = Duration::from_millis(100);
 const LOOK_EVERY: Duration = Duration::from_secs(20);
 
@@ -114,7 +115,7 @@ impl Serve<WhoHas> for Agent {
             .ok()
             .map(|it| it.to_canonical().to_string());
         let address = address.or_else(|| mac(what));
-        // A name may have a space or a comma, which a target takes as the end of a value.
+        // Replace spaces and commas with a wildcard, because a selector treats them as separators.
         let pattern = what.replace(|c: char| c == ',' || c.is_whitespace(), "?");
         let name = Target::of_guests(&format!("name:{pattern}"))
             .map_err(|why| ApiError::new(ErrorCode::BadRequest, why))?;
@@ -151,7 +152,7 @@ impl Serve<WhoHas> for Agent {
 }
 
 impl Agent {
-    /// The id of the node that a caller names.
+    /// Resolves a node name or ID to the node's ID.
     pub(super) fn id_of(&self, node: &str) -> Answer<NodeId> {
         Ok(match self.named(node)? {
             Where::Here => self.node.id(),
@@ -192,7 +193,7 @@ impl Agent {
                     .ok()?;
             }
             let _ = timeout(LOOK_EVERY, news.next()).await;
-            // A large Data Center is looked at less often: a look at a guest takes some microseconds.
+            // Poll less often in a large cluster: each guest takes a few microseconds.
             sleep(SETTLE + Duration::from_micros(50) * told.len() as u32).await;
         }
     }

@@ -1,4 +1,5 @@
-//! The maintenance of nodes. A node drains and resumes itself; any node can set or take the mark alone.
+//! Handlers for node maintenance. Only the node itself can drain and resume, but any node can set
+//! or clear its maintenance mark.
 
 use peerage_api::guests::{DrainNode, DrainReport, DrainStep, ResumeNode, StepOutcome};
 use peerage_api::{ApiError, ErrorCode, Wait};
@@ -88,7 +89,8 @@ impl Serve<ResumeNode> for Agent {
 }
 
 impl Agent {
-    /// The plan as the caller may see it, if the caller may start and stop each guest that it touches.
+    /// Checks that the caller may start and stop every guest that the plan affects, and omits other
+    /// steps that the caller may not see.
     fn admit_steps(&self, caller: &Caller, mut plan: DrainReport) -> Answer<DrainReport> {
         let (policy, node) = (self.sign_in.rights().policy(), plan.node.clone());
         let may = |verb: Verb, step: &DrainStep| {
@@ -135,7 +137,7 @@ impl Agent {
         Ok(report)
     }
 
-    /// Sets or takes the mark of a node, and touches no guest.
+    /// Sets or clears a node's maintenance mark without touching its guests.
     async fn mark(
         &self,
         caller: &Caller,

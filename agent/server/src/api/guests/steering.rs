@@ -1,4 +1,4 @@
-//! Power and tags.
+//! Handlers for guest power actions and for tags.
 
 use std::time::Duration;
 
@@ -17,10 +17,11 @@ use tokio::time::sleep;
 use crate::api::calls::Target;
 use crate::api::{Agent, Answer, Happening, Serve, commit};
 
-/// How long the id of an operation may be.
+/// Maximum length of an operation ID, in bytes.
 const ID_BYTES_MAX: usize = 64;
 
-/// How often an action is sent again when its answer was lost, and after how long.
+/// Number of retries of an action whose response was lost. `REPEAT_AFTER` is the delay between
+/// them.
 const REPEATS: u32 = 3;
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
 
@@ -70,7 +71,7 @@ impl Serve<TagGuest> for Agent {
         TagGuest { node, engine, key, add, remove }: TagGuest,
     ) -> Answer<Tagged> {
         let (id, guest) = (self.id_of(&node)?, GuestKey { engine, key });
-        // The tags of a guest that is gone can still be taken away.
+        // Tags can still be removed from a guest that no longer exists.
         let seen = self.guests.survey(&[id]).await.remove(&id);
         let listed = seen.as_ref().and_then(|seen| seen.inventory.guest(&guest));
         if let Some(tag) =
@@ -96,7 +97,7 @@ impl Agent {
         self.sign_in.rights().policy().roster.name_of(node)
     }
 
-    /// The caller, with the member through which it asks.
+    /// Returns the caller's name, including the forwarding member if there is one.
     pub(super) fn who(&self, caller: &Caller) -> String {
         match caller {
             Caller::Forwarded(forwarded) => {
@@ -106,7 +107,8 @@ impl Agent {
         }
     }
 
-    /// Has another node do an action. That node decides by its own copy of the rights.
+    /// Forwards a power action to another node, which authorizes it against its own copy of the
+    /// policy.
     async fn power_on(
         &self,
         caller: &Caller,
@@ -174,7 +176,7 @@ impl Agent {
     }
 }
 
-/// The time that a caller gives a guest.
+/// Validates the timeout of a guest action.
 pub(super) fn checked(timeout: Option<Span>) -> Answer<Option<Duration>> {
     match timeout.map(Span::duration) {
         Some(timeout) if timeout < Duration::from_secs(1) || timeout > DEADLINE_MAX => {

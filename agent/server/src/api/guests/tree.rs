@@ -1,4 +1,4 @@
-//! The tree of the Data Center, as one caller may see it.
+//! Builds the tree of nodes and guests, filtered by the caller's privileges.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::api::{Agent, Answer, members};
 
 const AUDIT: Verb = Verb::audit(Area::Guest);
 
-/// A node of the tree, before its guests are known.
+/// A node of the tree, without its guests.
 pub(super) struct Stem {
     pub(super) id: NodeId,
     name: String,
@@ -27,14 +27,16 @@ pub(super) struct Stem {
 }
 
 impl Agent {
-    /// The nodes on which the guests of a target may be, and their guests. It waits at most a second.
+    /// Returns the nodes that can match `target`, with their guests. Waits at most one second for
+    /// inventories.
     pub(super) async fn tree(&self, caller: &Caller, target: &Target) -> Vec<Branch> {
         let stems = self.stems(target);
         let seen = self.guests.survey(&stems.iter().map(|stem| stem.id).collect::<Vec<_>>()).await;
         self.branches(caller, target, stems, &seen)
     }
 
-    /// The same at once, from what is known. What was not known yet is news a moment later.
+    /// Returns the tree immediately, from cached inventories. Missing ones trigger a change
+    /// notification when they arrive.
     pub fn tree_now(&self, caller: &Caller, target: &Target) -> Vec<Branch> {
         if !decide(&self.sign_in.rights().policy(), caller, AUDIT.on(Resource::Anywhere)).allows() {
             return Vec::new();
@@ -44,10 +46,10 @@ impl Agent {
         self.branches(caller, target, stems, &seen)
     }
 
-    /// Reads a choice of guests.
+    /// Parses a guest selector.
     ///
     /// # Errors
-    /// It is misspelt, or names a node that does not exist.
+    /// The selector is malformed or names an unknown node.
     pub(super) fn target(&self, text: &str) -> Answer<Target> {
         let target =
             Target::of_guests(text).map_err(|why| ApiError::new(ErrorCode::BadRequest, why))?;
@@ -103,19 +105,20 @@ impl Agent {
     }
 }
 
-/// What all branches of one answer are made with.
+/// The context for building the branches of one response.
 struct Drawing<'d> {
     policy: &'d Policy,
     caller: &'d Caller,
     target: &'d Target,
     marks: &'d Marks,
-    /// For each member that is a guest: its host, and the guest.
+    /// For each member that runs as a guest: its host node and its guest key.
     hosts: &'d BTreeMap<NodeId, (NodeId, GuestKey)>,
     now_ms: u64,
 }
 
 impl Drawing<'_> {
-    /// `None` where the caller may see neither the node's guests as a whole, nor one of them.
+    /// Builds a node's branch. Returns `None` if the caller may audit neither the whole node nor
+    /// any of its guests.
     fn branch(&self, seen: Option<&Seen>, Stem { id: node, name, state }: Stem) -> Option<Branch> {
         let (id, age) = (node.to_string(), seen.and_then(|seen| seen.age));
         let host = self
@@ -232,7 +235,7 @@ impl Drawing<'_> {
     }
 }
 
-/// In steps of a tenth.
+/// Converts a duration to seconds, rounded to one decimal place.
 fn seconds(age: Duration) -> f64 {
     (age.as_secs_f64() * 10.0).round() / 10.0
 }

@@ -1,4 +1,4 @@
-//! Accounts at certificate authorities, and how they are shown that a name is ours (ACME, RFC 8555).
+//! Schemas of ACME accounts and challenge plugins (RFC 8555).
 
 use super::super::form::{CERTIFICATES, EMAIL, FOLDER, HOST, ID, LINE, SECRET, SOCKET, URL};
 use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, help, of_type};

@@ -1,4 +1,4 @@
-//! The certificates that nodes get, and the Data Center's own certificate authority.
+//! Schemas of certificates and of the cluster's internal CA.
 
 use super::super::form::{
     CERT_FOLDER, CERT_NAME, CERTIFICATES, COMMAND, ENDPOINT, ID, LINE, MODE, SECRET, SUBTREE,

@@ -1,4 +1,4 @@
-//! What every Linux host wants to know: names, the time, and whom to trust.
+//! Schemas of basic host configuration: host names, NTP and trusted CAs.
 
 use super::super::form::{CERTIFICATES, HOST, ID, IP, TIME_ZONE};
 use super::{COMMENT, DISABLE, Kind, NODES, Rule, Section, help};

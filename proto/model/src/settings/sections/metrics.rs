@@ -1,4 +1,4 @@
-//! Where the metrics of the Data Center are sent.
+//! Schema of the metric servers that nodes report to.
 
 use super::super::form::{FOLDER, HOST, ID, LINE, SECRET};
 use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, help, of_type};

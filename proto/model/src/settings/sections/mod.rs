@@ -13,7 +13,7 @@ mod storage;
 use super::form::LINE;
 use super::{Help, Kind, Rule, Section, Type};
 
-/// All sections, by name.
+/// All sections, sorted by name.
 pub static SECTIONS: &[Section] = &[
     acme::ACCOUNTS,
     acme::PLUGINS,
@@ -58,5 +58,5 @@ const NODES: Rule = Rule::new(
     "使用它的節點；未設定時為所有節點",
 );
 
-/// A port of TCP or UDP.
+/// A TCP or UDP port.
 const PORT: Kind = Kind::Whole(1, 65_535);

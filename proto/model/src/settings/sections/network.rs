@@ -1,4 +1,4 @@
-//! Networks: zones with their networks, and the interfaces of nodes.
+//! Schema of network settings: zones, virtual networks and node interfaces.
 
 use super::super::form::{ADDRESS_IN_NETWORK, HOST, ID, INTERFACE, IP, LINE, NETWORK as CIDR};
 use super::{COMMENT, Kind, NODES, PORT, Rule, Section, Type, help, of_type};
@@ -17,10 +17,10 @@ pub(super) const NETWORK: Section = Section {
 /// The types that are zones.
 const ZONES: &[&str] = &["simple", "vlan", "qinq", "vxlan", "evpn"];
 
-/// The number of a virtual LAN (IEEE 802.1Q).
+/// A VLAN id (IEEE 802.1Q).
 const VLAN: Kind = Kind::Whole(1, 4094);
 
-/// A number of 24 bits, as VXLAN has it (RFC 7348).
+/// A 24-bit VXLAN network identifier (RFC 7348).
 const VNI: Kind = Kind::Whole(1, 16_777_215);
 
 const TYPES: &[Type] = &[

@@ -1,4 +1,4 @@
-//! Notifications: where they are sent, and which of them.
+//! Schema of notification targets and matchers.
 
 use super::super::form::{EMAIL, HOST, ID, LINE, MATCH, PROSE, SECRET, URL};
 use super::{COMMENT, DISABLE, Kind, PORT, Rule, Section, Type, help, of_type};

@@ -1,4 +1,4 @@
-//! What holds for the whole Data Center.
+//! Schema of the cluster-wide options.
 
 use super::super::form::{COLORS, EMAIL, LINE, MAC_PREFIX, NETWORK, PROSE, TAG, URL};
 use super::{Kind, Rule, Section, help};

@@ -1,4 +1,5 @@
-//! What programs do with the settings: commands that are told of changes, and files that are made out of them.
+//! Schemas of the settings that feed other programs: systemd credentials, change hooks and file
+//! templates.
 
 use super::super::form::{FILE, ID, LINE, MODE, PROSE, SECRET, SETTING};
 use super::{COMMENT, DISABLE, Kind, NODES, Rule, Section, help};

@@ -1,4 +1,4 @@
-//! Storages: where guests, images and backups lie.
+//! Schema of storages for guests, images and backups.
 
 use super::super::form::{FINGERPRINT, FOLDER, HOST, ID, LINE, SECRET};
 use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, help, of_type};

@@ -1,4 +1,4 @@
-//! What detectors promise under loss, death, stalls and partitions, by seed.
+//! Seeded simulations of the failure detector under packet loss, crashes, stalls and partitions.
 
 mod network;
 mod refusals;
@@ -27,13 +27,13 @@ fn all_see_all_soon_after_a_cold_start() {
     }
 }
 
-/// The median and the worst time until all know of a death, in 40 networks. `refusing` says whether
-/// the host of the killed node lives on.
+/// Returns the median and worst time until all nodes detect a crash, over 40 seeds. If `refusing`
+/// is set, the killed node's host stays up and refuses packets.
 fn detection(nodes: usize, refusing: bool) -> (Duration, Duration) {
     let mut times = Vec::new();
     for seed in 0..40_u32 {
         let mut net = Network::settled(seed.into(), nodes);
-        // The node dies at any moment between two beats.
+        // Vary the moment of the crash between two heartbeats.
         net.run(seed * 37 * MS);
         net.refusing = refusing;
         net.kill(0);
@@ -171,13 +171,12 @@ fn a_goodbye_is_heard_at_once() {
     net.run(50 * MS);
     assert!(net.survivors_say(0, State::Left));
     assert_eq!(net.standing(1, 0).why, Why::Goodbye);
-    // And it stays so: what others still gossip about it does not bring it back.
+    // Stale gossip must not bring it back.
     net.run(10 * SECOND);
     assert!(net.survivors_say(0, State::Left));
 }
 
-/// A member told false goodbyes of others, and all believed it: eight nodes that were there "said
-/// goodbye".
+/// A member must not be able to make live nodes appear to have left.
 #[test]
 fn nobody_says_goodbye_for_another_node() {
     let mut net = Network::settled(23, 5);
@@ -195,8 +194,8 @@ fn nobody_says_goodbye_for_another_node() {
     assert!(net.events.iter().all(|(_, _, event)| event.to != State::Left));
 }
 
-/// A member told all others without end that a node was down, which lived and answered, though it
-/// stood still for 0.4 s each time: its host was busy with what that member sent.
+/// A member keeps reporting a live node as down, while the victim repeatedly stalls for 0.4 s, as
+/// if overloaded by that member's traffic.
 #[test]
 fn nobody_is_put_out_by_another_members_word() {
     let mut net = Network::settled(25, 5);
@@ -245,7 +244,7 @@ fn no_life_that_another_member_makes_up_keeps_a_node_down() {
     }
 }
 
-/// The node itself reaches only one member.
+/// The leaving node reaches only one member directly.
 #[test]
 fn a_goodbye_is_passed_on_to_those_that_the_node_does_not_reach() {
     let mut net = Network::settled(24, 10);
@@ -349,7 +348,7 @@ fn a_node_cut_off_from_all_heals_by_itself() {
     }
     net.cut = None;
     net.until(30 * SECOND, |net| net.all(State::Alive)).expect("heals");
-    // A member that hears from the node itself knows that it was up.
+    // A member that hears from the node directly knows that it was running.
     let how = |net: &Network, of| match net.standing(of, 0).why {
         Why::Back { how, .. } => how,
         other => panic!("{other:?}"),
@@ -453,8 +452,7 @@ fn a_removed_node_stays_out() {
         let outputs = net.core(node).members(now, without.clone());
         net.take(node, outputs);
     }
-    // The removed node goes on to talk, and a member that was not told of the removal gossips about
-    // it.
+    // The removed node keeps sending, and a member that missed the removal gossips about it.
     let now = net.now();
     let outputs = net.core(4).members(now, (0..5).map(id).collect());
     net.take(4, outputs);
@@ -488,7 +486,7 @@ fn an_idle_network_says_little() {
     net.run(60 * SECOND);
     let per_node_and_second = net.sent as f64 / 32.0 / 60.0;
     println!("{per_node_and_second:.2} datagrams sent per node and second");
-    // A beat every 0.7 s, a visit every 6 s, and nothing else.
+    // One heartbeat every 0.7 s, one visit every 6 s, and nothing else.
     assert!(per_node_and_second < 1.6, "{per_node_and_second}");
 }
 
@@ -541,7 +539,7 @@ fn a_suspicion_whose_accuser_is_gone_ends() {
         let mut net = Network::settled(seed, 10);
         let accused = net.core(6).own_claim().but(State::Suspect);
         let news = net.gossip(2, 1, accused);
-        // The accuser dies, and what is passed on is lost, so that the accused does not hear of it.
+        // The accuser crashes and the gossip is lost, so the suspect never learns of the suspicion.
         net.kill(2);
         net.cut = Some(vec![1]);
         let now = net.now();
@@ -656,7 +654,7 @@ fn nodes_that_start_one_after_the_other_speak_almost_only_with_those_that_they_k
 fn a_verdict_that_did_not_arrive_is_found_by_comparing() {
     for says_goodbye in [false, true] {
         let mut net = Network::settled(26, 10);
-        // Only its two neighbours speak with node 7, so it hears nothing of node 2 but news.
+        // Only its two neighbours talk to node 7, so it learns about node 2 only by gossip.
         net.deaf_to_news = Some(7);
         if says_goodbye {
             let now = net.now();
@@ -756,7 +754,7 @@ proptest! {
         seed in any::<u64>(),
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
-        // Real datagrams in which some bytes changed on the way; their sender stays the same.
+        // Corrupt some bytes of real datagrams, keeping their sender.
         let mut net = Network::settled(18, 3);
         let mut rng = StdRng::seed_from_u64(seed);
         for _ in 0..200 {

@@ -1,4 +1,4 @@
-//! A small network of detectors, without sockets.
+//! A simulated network of failure detectors, without sockets.
 
 use std::sync::LazyLock;
 
@@ -6,10 +6,10 @@ use peerage_types::identity::Keypair;
 
 use super::*;
 
-/// How many nodes a network has at most.
+/// Maximum number of nodes in a network.
 const NODES_MAX: u8 = 32;
 
-/// The keys of the nodes, in the order of their ids.
+/// The nodes' keys, sorted by node ID.
 static KEYS: LazyLock<Vec<(NodeId, Keypair)>> = LazyLock::new(|| {
     let keys = (0..NODES_MAX).map(|n| Keypair::from_seed([n; 32]));
     let mut keys: Vec<_> = keys.map(|key| (key.node_id(), key)).collect();
@@ -31,7 +31,7 @@ pub(super) struct InFlight {
     pub(super) bytes: Vec<u8>,
 }
 
-/// Detectors and the datagrams between them.
+/// The detectors and the datagrams in flight between them.
 pub(super) struct Network {
     pub(super) cores: Vec<Option<Liveness>>,
     pub(super) frozen: BTreeSet<usize>,
@@ -41,22 +41,22 @@ pub(super) struct Network {
     pub(super) rng: StdRng,
     pub(super) delay: Duration,
     pub(super) loss_percent: u32,
-    /// The nodes that are cut off from the others.
+    /// The nodes on one side of a partition.
     pub(super) cut: Option<Vec<usize>>,
-    /// Whether hosts of killed nodes refuse what is sent to them.
+    /// Whether the hosts of killed nodes refuse packets.
     pub(super) refusing: bool,
-    /// Pairs of nodes: what the first sends does not reach the second.
+    /// Broken one-way links, as `(from, to)`.
     pub(super) broken: Vec<(usize, usize)>,
     pub(super) events: Vec<(Duration, usize, LivenessEvent)>,
-    /// How often a node was called down.
+    /// The number of transitions to down, on all nodes.
     pub(super) downs: usize,
     pub(super) sent: usize,
     pub(super) kept_max: usize,
-    /// The node that gets beats and probes, and no other datagrams.
+    /// A node that receives only heartbeats and probes.
     pub(super) deaf_to_news: Option<usize>,
-    /// Who sent something to whom.
+    /// All `(from, to)` pairs that have sent a datagram.
     pub(super) pairs: BTreeSet<(usize, usize)>,
-    /// Which node found that which other node's replica differs.
+    /// All `(observer, peer)` pairs in which the observer found that the peer's replica differs.
     pub(super) differing: BTreeSet<(usize, NodeId)>,
 }
 
@@ -92,7 +92,7 @@ impl Network {
         net
     }
 
-    /// A network in which all nodes have met all others.
+    /// Returns a network in which all nodes see each other as alive.
     pub(super) fn settled(seed: u64, nodes: usize) -> Self {
         let mut net = Self::new(seed, nodes);
         net.run(3 * SECOND);
@@ -118,7 +118,7 @@ impl Network {
         self.take(node, outputs);
     }
 
-    /// A datagram in which one node brings another a claim as news.
+    /// Builds a gossip datagram with one update.
     pub(super) fn gossip(&mut self, from: usize, to: usize, claim: Claim) -> Vec<u8> {
         let (src, dst) = (self.core(from).life, self.core(to).life);
         Datagram { src, incarnation: 0, dst, message: Message::Gossip, claims: vec![claim] }
@@ -129,7 +129,7 @@ impl Network {
         self.cores[node] = None;
     }
 
-    /// The node `at` gets evidence that the node `about` died.
+    /// Gives node `at` evidence that node `about` has failed.
     pub(super) fn evidence(&mut self, at: usize, about: usize, evidence: Evidence) {
         let now = self.now();
         if let Some(core) = self.cores[at].as_mut() {
@@ -167,7 +167,7 @@ impl Network {
         }
     }
 
-    /// Sends a packet. One without bytes confirms a beat.
+    /// Sends a packet. An empty one acknowledges a heartbeat.
     pub(super) fn transmit(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
         let side = |node| self.cut.as_ref().is_some_and(|cut| cut.contains(&node));
         let lost = self.rng.random_range(0..100) < self.loss_percent
@@ -186,7 +186,7 @@ impl Network {
         Some(datagram)
     }
 
-    /// Does what is due next, if it is due by `end`.
+    /// Processes the next event if it is due by `end`. Returns whether there was one.
     pub(super) fn step(&mut self, end: Duration) -> bool {
         let frozen = |node: &usize| self.frozen.contains(node);
         let datagram = self
@@ -241,7 +241,7 @@ impl Network {
         self.mono = end;
     }
 
-    /// Runs until `holds`, for `bound` at most, and says how long it took.
+    /// Runs until `holds` is true and returns the elapsed time, or `None` after `bound`.
     pub(super) fn until(
         &mut self,
         bound: Duration,

@@ -1,4 +1,4 @@
-//! How soon a member is called down whose port refuses, and when its watchers look.
+//! Tests of detection times after a refused port, and of the heartbeat phase between neighbours.
 
 use super::*;
 
@@ -15,7 +15,8 @@ fn a_refused_port_makes_it_faster() {
     }
 }
 
-/// With four kept members among 32, a random helper rarely keeps the dead one.
+/// With an active view of four among 32 members, a random helper is rarely connected to the dead
+/// node.
 #[test]
 fn where_a_second_member_is_refused_too_the_verdict_takes_half_that_time() {
     for (nodes, kept_max) in [(3, KEPT_MAX), (10, KEPT_MAX), (32, 4)] {
@@ -49,7 +50,8 @@ fn a_member_that_refuses_one_node_may_stand_still_for_a_moment() {
     }
 }
 
-/// A firewall may reject the hosts of one site only. The answer then comes through another site.
+/// A firewall may reject the hosts of one site only, so the response has to come through another
+/// site.
 #[test]
 fn far_helpers_get_the_whole_time_although_two_members_were_refused() {
     let verdict = |helper_rtt| {
@@ -90,7 +92,7 @@ fn neighbours_beat_out_of_step() {
     }
 }
 
-/// With this round trip, two nodes cannot both be out of step with the other.
+/// With this round-trip time, two nodes cannot both be out of phase with each other.
 #[test]
 fn neighbours_that_never_get_out_of_step_send_hardly_more() {
     let sent = |delay| {

@@ -1,4 +1,5 @@
-//! One detector among hundreds of members: they start one after the other, and one of them dies.
+//! Tests of a single detector among hundreds of members, during a staggered start and after a
+//! failure.
 
 use super::*;
 use crate::liveness::codec::Wanted;
@@ -11,7 +12,7 @@ fn member(number: u16) -> NodeId {
     NodeId(id)
 }
 
-/// The detector of member 0, and what it has sent when and to whom. Nobody answers it.
+/// The detector of member 0, with a log of the messages that it sent. They get no responses.
 struct Starter {
     core: Liveness,
     now: Now,
@@ -47,7 +48,7 @@ impl Starter {
         self.now.mono = end;
     }
 
-    /// A member speaks, in its start with this number.
+    /// Delivers a message from a member with the given boot number.
     fn hear(&mut self, number: u16, boot: u64) {
         self.hear_message(number, boot, Message::Feed, Vec::new());
     }
@@ -59,7 +60,7 @@ impl Starter {
         self.take(outputs);
     }
 
-    /// These members start, with a pause after each.
+    /// Starts these members, with a pause after each.
     fn meet(&mut self, numbers: impl Iterator<Item = u16>, pause: Duration) {
         for number in numbers {
             self.hear(number, 1);
@@ -67,7 +68,7 @@ impl Starter {
         }
     }
 
-    /// A detector that has met all of so many members, and a member that it does not keep.
+    /// Returns a detector that has seen all `members`, and a member outside its active view.
     fn among(members: u16) -> (Self, NodeId) {
         let mut it = Self::new();
         it.roster(members);
@@ -78,7 +79,7 @@ impl Starter {
         (it, other.expect("it keeps few"))
     }
 
-    /// The member with this number says that a node is down.
+    /// Delivers a report from member `number` that `node` is down.
     fn hear_verdict(&mut self, number: u16, node: NodeId) {
         let verdict = self.core.claim(&node).expect("it was met").but(State::Down);
         self.hear_message(number, 1, Message::Gossip, vec![verdict]);
@@ -167,7 +168,8 @@ fn a_node_that_has_met_most_members_asks_for_each_of_the_others_by_name() {
     assert_eq!(named, (200..MEMBERS).map(member).collect());
 }
 
-/// Among 3,000, a verdict that went to eight peers died out, and half of all nodes dialled the dead agent.
+/// With 3,000 members, a down update sent to only eight peers dies out, and half of the nodes dial
+/// the dead agent.
 #[test]
 fn among_more_than_400_members_a_verdict_is_told_to_all_kept_ones_and_repeated_to_some() {
     let told = |members| {

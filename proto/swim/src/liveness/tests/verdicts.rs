@@ -1,8 +1,8 @@
-//! What a death costs a node that does not keep the dead member.
+//! Tests of how a node handles down reports about a member outside its active view.
 
 use super::*;
 
-/// A network in which node 0 keeps four members, and a member that is none of them.
+/// Returns a network in which node 0 has an active view of four, and a member outside that view.
 fn sparse() -> (Network, usize) {
     let mut net = Network::keeping(32, 32, KEPT_MIN);
     net.run(11 * SECOND);
@@ -10,7 +10,8 @@ fn sparse() -> (Network, usize) {
     (net, (5..30).find(|node| !kept.has(&id(*node))).expect("it keeps four"))
 }
 
-/// After this time, a peer tells node 0 how a member stands. Nothing that node 0 sends arrives.
+/// Waits for `after`, then delivers a peer's report about a member to node 0. Everything that node
+/// 0 sends is dropped.
 fn tell(net: &mut Network, after: Duration, from: usize, about: usize, state: State) {
     net.broken = (1..32).map(|to| (0, to)).collect();
     net.run(after);
@@ -20,7 +21,7 @@ fn tell(net: &mut Network, after: Duration, from: usize, about: usize, state: St
     net.take(0, outputs);
 }
 
-/// Each helper asked three helpers of its own, so that all of 300 nodes dialled a dead member.
+/// If each helper recruited three helpers of its own, all of 300 nodes would dial a dead member.
 #[test]
 fn only_a_node_that_keeps_a_member_asks_helpers_when_its_port_refuses() {
     let (mut net, other) = sparse();

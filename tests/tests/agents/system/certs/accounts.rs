@@ -1,4 +1,4 @@
-//! One account for all nodes, from its registration to its end.
+//! Lifecycle of the ACME account that all nodes share.
 
 use std::thread;
 
@@ -42,7 +42,8 @@ fn a_rollover_is_finished_whenever_its_node_dies_and_an_absent_node_learns_the_k
     assert_eq!(site.front.accepted(Call::KeyChange, ""), 3);
 }
 
-/// Asks the second node for a rollover, lets `kill` choose a node and kill it, and waits for the new key.
+/// Requests a key rollover on the second node, calls `kill` to kill a node, and waits for the new
+/// key.
 fn rolls_over(site: &mut Site, kill: impl FnOnce(&mut Site) -> usize) {
     let (old, client) = (account_when(&site.fleet[1], |_| true), site.fleet[1].client());
     let is_new =
@@ -96,7 +97,7 @@ fn an_account_is_bound_updated_and_closed_and_one_that_the_ca_forgot_is_register
     assert_eq!(site.pebble.status_of(serial(&new))["Status"], "Valid");
 }
 
-/// Pebble tells its terms as a `data:` URL. The settings once refused that, and no account could be added.
+/// Pebble gives its terms of service as a `data:` URL, which settings validation must accept.
 #[test]
 fn a_ca_whose_terms_have_no_web_address_issues_certificates() {
     let Some(site) = Site::of(1) else { return };

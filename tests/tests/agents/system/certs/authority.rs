@@ -1,4 +1,4 @@
-//! The Data Center's own CA, as a client with a real verifier sees it.
+//! The cluster's internal CA, checked by a client with a real certificate verifier.
 
 use std::io;
 
@@ -61,14 +61,16 @@ fn a_node_renews_alone_and_cannot_sign_for_foreign_names() {
     let wish = json!({"names": [bank], "nodes": ["pve-3"], "lifetime": 3600});
     agent.set("certs/pages", wish);
     agent.troubled("pages", CertState::Failing, "may not sign");
-    // Whoever owns a node can get past that rule, and has the root's key. Clients still refuse.
+    // An attacker who controls a node has the root key and can bypass this check. Clients still
+    // enforce the name constraints.
     agent.set("ca", json!({"permitted": [bank]}));
     agent.valid("pages");
     let refusal = Visit::to(lab.host(2), page_port(agent), bank, &root).unwrap_err();
     assert!(refusal.to_string().contains("NameConstraintViolation"), "{refusal}");
 }
 
-/// Nodes whose pages have certificates of their CA, and its root.
+/// Starts a cluster whose web UI has certificates from the internal CA. Also returns the root
+/// certificate.
 fn with_ca(nodes: usize) -> Option<(Lab, Fleet, String)> {
     let lab = Lab::built(Layout::of(nodes))?;
     let fleet = Fleet::found_in(&lab);

@@ -1,4 +1,4 @@
-//! A CA that fails or refuses is asked seldom, however many nodes there are.
+//! Requests to a failing or rate-limiting CA stay bounded, regardless of cluster size.
 
 use peerage_proto::api::certs::{Cert, CertState};
 use peerage_tests::acme::{Call, Front, Mishap, Policy, Setup, Site, now_ms, watch};
@@ -9,10 +9,10 @@ use super::host;
 
 const NODES: usize = 10;
 
-/// How long the CA wants to be left alone.
+/// The CA's `Retry-After` delay, in seconds.
 const PAUSE_SECONDS: u64 = 4;
 
-/// For how long the requests to a CA that is down are counted.
+/// Duration of the CA outage during which requests are counted, in milliseconds.
 const OUTAGE_MS: u64 = 5000;
 
 #[test]
@@ -44,8 +44,8 @@ fn orders_pass_when_half_of_the_nonces_are_rejected_and_replies_are_lost() {
     assert!(site.front.log().iter().any(|request| request.status == 400));
 }
 
-/// Only orders once kept to the CA's pause: a registration was repeated after a second, and each certificate asked for
-/// its window.
+/// The CA's backoff must apply to registrations and renewal-window (ARI) requests as well as to
+/// orders.
 #[test]
 fn a_429_pauses_registrations_and_questions_for_windows_too() {
     let Some(site) = Site::of(2) else { return };
@@ -92,7 +92,7 @@ fn a_name_that_fails_is_tried_three_times(site: &Site) {
     };
     let cert = site.fleet[0].cert_when("astray", "is held", is_held);
     assert!(format!("{cert:?}").contains("connection refused"), "the CA's words: {cert:?}");
-    // Asking again does not lift the limit.
+    // A manual renewal does not lift the limit.
     site.fleet[0].renew("astray");
     site.fleet[0].cert_when("astray", "is held again", is_held);
     assert_eq!(site.pebble.logged(&["Pulled a task", &host("astray")]), 3);

@@ -1,4 +1,4 @@
-//! A node that is killed at any step of an order costs no key and no second certificate.
+//! Killing a node at any step of an order neither loses the key nor causes a duplicate certificate.
 
 use std::fs;
 
@@ -9,11 +9,11 @@ use serde_json::json;
 
 use super::host;
 
-/// The requests between the steps from `permitted` to `issued`.
+/// The ACME requests made between the steps `permitted` and `issued`.
 const CALLS: [Call; 5] =
     [Call::NewOrder, Call::Authorization, Call::Challenge, Call::Finalize, Call::Certificate];
 
-/// The nodes that are killed. The first node answers the CA and the test.
+/// The nodes that are killed. The first node stays up to respond to the CA and the test.
 const NAMED: [&str; 2] = ["pve-2", "pve-3"];
 
 #[test]
@@ -61,7 +61,7 @@ fn holders_die_before_and_after_each_request(site: &mut Site, orders_max: usize)
 }
 
 fn the_holder_dies_while_it_waits_for_its_permit(site: &mut Site) {
-    // An open order for one of its names keeps it in the queue.
+    // An open order for one of its names keeps the second certificate queued.
     let trap = site.front.once(Call::NewOrder, &host("ahead"), Mishap::HoldRequest);
     site.add("ahead", json!({"nodes": ["pve-1"]}));
     trap.sprung();

@@ -1,4 +1,5 @@
-//! dns-01 against Knot: by dynamic updates, and by hooks in the styles of other clients.
+//! The dns-01 challenge against Knot, using dynamic updates and the hook conventions of other ACME
+//! clients.
 
 use std::fs;
 
@@ -9,7 +10,7 @@ use serde_json::json;
 
 use super::host;
 
-/// A hook for each style, as its own client would call it.
+/// One hook script per supported calling convention.
 const HOOKS: [(&str, &str); 6] = [
     ("peerage", "case $1 in add) update add $2. 1 TXT $3;; remove) update del $2. TXT $3;; esac"),
     ("lego", "case $1 in present) update add $2 1 TXT $3;; cleanup) update del $2 TXT $3;; esac"),

@@ -1,4 +1,5 @@
-//! Any node answers http-01 for all, and the pre-flight tells what the CA would fail on.
+//! The http-01 challenge: any node responds for all others, and the pre-flight check predicts
+//! validation failures.
 
 use std::fs;
 use std::net::TcpStream;

@@ -1,7 +1,7 @@
-//! Certificates from a real CA, proved through real name servers and served by real web servers.
+//! Certificates from a real CA, validated through real name servers and served by real web servers.
 //!
-//! A site takes seconds to build, so a test may play several stories on one. `PEERAGE_FULL=1` runs the long
-//! stories at their full length.
+//! A site takes seconds to build, so one test may run several scenarios on it. `PEERAGE_FULL=1`
+//! runs the long scenarios at full length.
 
 mod accounts;
 mod authority;
@@ -23,12 +23,12 @@ fn is_full() -> bool {
     std::env::var("PEERAGE_FULL").is_ok_and(|value| value == "1")
 }
 
-/// The DNS name that `Site::add` gives a certificate.
+/// Returns the DNS name that `Site::add` gives a certificate.
 fn host(name: &str) -> String {
     format!("{name}.example.test")
 }
 
-/// The notice on certificates as JSON text; empty where there is none.
+/// Returns the certificate notice as JSON, or an empty string if there is none.
 fn notice(agent: &Agent) -> String {
     let status = agent.status();
     let notices = status["notices"].as_array().into_iter().flatten();

@@ -1,4 +1,4 @@
-//! The pages order certificates, and are served with them.
+//! Ordering certificates in the web UI, and serving the web UI with them.
 
 use peerage_tests::acme::{Call, Message, Mishap, Site, Visit, serial, watch};
 use peerage_tests::patience::LATER;
@@ -16,7 +16,8 @@ fn the_pages_get_certificates_and_order_them() {
     an_order_begun_on_a_page_is_finished_on_another_node(&mut site);
 }
 
-/// A certificate of a public CA once made browsers warn at all other names of the node.
+/// A public CA's certificate must not be served for the node's other names, for which browsers
+/// would warn.
 fn each_name_gets_the_certificate_that_has_it(site: &Site) {
     let agent = &site.fleet[0];
     let ca = agent.cli(&["ca", "init", "--json"]).exits(0).json();

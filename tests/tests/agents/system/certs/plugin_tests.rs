@@ -1,4 +1,5 @@
-//! `acme plugin test`: challenges are published, looked for from three nodes, and withdrawn, all without a CA.
+//! `acme plugin test`: publishes a challenge, checks it from three nodes and withdraws it, all
+//! without a CA.
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
@@ -122,7 +123,8 @@ fn name_servers_are_found_by_their_ns_records_and_one_without_a_route_is_no_faul
     assert!(findings[1].target.contains("no IPv6 route"), "{findings:?}");
 }
 
-/// Passes queries on and marks the replies as those of a recursive server, until no query comes any more.
+/// Forwards DNS queries to `server` and sets the RA (recursion available) flag in the replies,
+/// until a read times out.
 fn resolve(socket: &UdpSocket, upstream: &UdpSocket, server: SocketAddr) -> std::io::Result<()> {
     const RECURSION_AVAILABLE: u8 = 0x80;
     let mut message = [0; 512];

@@ -1,4 +1,4 @@
-//! Renewals in the CA's window: across a partition, and many at once.
+//! Renewals within the CA's suggested window (ARI): across a partition, and in bulk.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -13,16 +13,17 @@ use super::{host, is_full};
 
 const MANY: usize = 200;
 
-/// How long it may take to order that many.
+/// Timeout for ordering [`MANY`] certificates.
 const MANY_BOUND: Duration = Duration::from_secs(300);
 
-/// Into how many parts a window is cut to look for a spike.
+/// Number of buckets into which the window is divided to detect a spike.
 const PARTS: u64 = 10;
 
-/// The minority once ordered at the heal: it saw the majority before it had heard of the new certificate.
+/// When the partition heals, the minority sees the majority before it receives the new certificate.
+/// It must not order in that interval.
 #[test]
 fn the_minority_of_a_partition_leaves_a_renewal_to_the_majority_unless_it_is_forced() {
-    // Nodes ask for the window at most a hundred times in a certificate's life.
+    // Nodes poll the window at most a hundred times per certificate lifetime.
     let policy = Policy { validity_seconds: 240, ..Policy::default() };
     let manners = Manners { window_retry_seconds: 1, ..Manners::default() };
     let Some(mut site) = Site::with(5, Setup { policy, manners, has_knot: true }) else { return };
@@ -78,7 +79,7 @@ fn the_minority_of_a_partition_leaves_a_renewal_to_the_majority_unless_it_is_for
 #[test]
 fn two_hundred_certificates_renew_in_one_window_without_a_spike_or_a_failure() {
     let Some(mut site) = Site::of(3) else { return };
-    // A failure would not be made up for within this test.
+    // Retries are too slow to hide a failure within this test.
     (0..MANY).for_each(|number| {
         site.add(&format!("c{number}"), json!({"retry": 3600, "takeover": 120}))
     });
@@ -86,7 +87,7 @@ fn two_hundred_certificates_renew_in_one_window_without_a_spike_or_a_failure() {
 
     let length_ms = if is_full() { 120_000 } else { 30_000 };
     let window = move_window(&site, 8000, length_ms);
-    // Nodes ask for the window every few hours, and when they start.
+    // Nodes poll the window every few hours and at startup, so restart them.
     site.fleet.iter_mut().for_each(Agent::kill);
     site.fleet.iter_mut().for_each(Agent::spawn);
     all_valid(&site, 2 * MANY);
@@ -111,14 +112,14 @@ fn two_hundred_certificates_renew_in_one_window_without_a_spike_or_a_failure() {
     }
 }
 
-/// Lets the CA suggest a window that opens soon.
+/// Makes the CA suggest a renewal window that opens in `after_ms`.
 fn move_window(site: &Site, after_ms: u64, length_ms: u64) -> Range<u64> {
     let window = now_ms() + after_ms..now_ms() + after_ms + length_ms;
     site.front.suggest(window.clone());
     window
 }
 
-/// Waits until the CA has handed out so many certificates, and all are deployed.
+/// Waits until the CA has issued `issued` certificates and all are deployed.
 fn all_valid(site: &Site, issued: usize) -> Vec<Cert> {
     watch("all are issued", MANY_BOUND, || {
         let count = site.front.all(Call::Certificate).len();

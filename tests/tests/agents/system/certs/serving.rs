@@ -76,13 +76,13 @@ fn a_broken_nginx_is_told_and_retried_until_it_serves_the_new_certificate() {
     let seconds: f64 = line.unwrap().rsplit(' ').next().unwrap().parse().unwrap();
     assert_eq!(seconds as u64 * 1000, site.deployed(0, "www-tls").until_ms);
 
-    // A reload that succeeds and does nothing is found out at the port.
+    // The port check detects a reload that succeeds but has no effect.
     site.allow("[command.nginx]\nrun = ['true']\n");
     agent.renew("www");
     agent.troubled("www", CertState::Undeployed, "127.0.0.1:443");
 }
 
-/// One node whose nginx serves the certificate `www`.
+/// Starts one node whose nginx serves the certificate `www`.
 fn served(setup: Setup) -> Option<(Site, Nginx)> {
     require_programs(&["nginx"]);
     let site = Site::with(1, setup)?;

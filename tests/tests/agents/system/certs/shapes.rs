@@ -1,4 +1,4 @@
-//! What can be ordered, revoked, imported and planned.
+//! Certificate scopes and options, revocation, import and rate-limit planning.
 
 use std::fs;
 

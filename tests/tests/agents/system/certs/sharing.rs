@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::host;
 
-/// Where the secret number of a P-256 key stands in PKCS #8.
+/// Byte range of the private scalar in a PKCS #8 P-256 key.
 const SCALAR: std::ops::Range<usize> = 36..68;
 
 #[test]
@@ -36,7 +36,8 @@ fn a_shared_key_is_on_the_named_nodes_only_and_is_replaced_when_one_is_dropped()
     assert_eq!(have_key(&site, "tls"), [false, true, true]);
 }
 
-/// Which nodes have the key that the second one deployed, in any file: journal, log, backup or export.
+/// Returns, for each node, whether any of its files contains the key deployed on the second node.
+/// Asserts that no log, backup or export does.
 fn have_key(site: &Site, folder: &str) -> [bool; 3] {
     site.fleet.converged();
     let file = site.file(1, folder).join("current/privkey.pem");

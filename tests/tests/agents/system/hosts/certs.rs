@@ -1,4 +1,5 @@
-//! Certificates under the packaged units: the agent has no rights, and root does only what `hands.toml` lists.
+//! Certificates under the packaged units: the agent is unprivileged, and the helper does only what
+//! its allowlist permits.
 
 use std::fs;
 
@@ -9,7 +10,8 @@ const FOLDER: &str = "[[folder]]\npath = '/etc/app'\nsecrets = true\n";
 
 const RELOAD: &str = "[command.reload-app]\nrun = ['systemctl', 'reload', 'app']\n";
 
-/// Notes the group and the mode of every file with a key, as fast as it can, also in unfinished versions.
+/// Shell loop that continuously records the group and mode of every private key file, including
+/// those of incomplete versions.
 const WATCH: &str = r"while :; do
     find /etc/app \( -name '*privkey*' -o -name '*combined*' \) -printf '%g %m\n' >>/run/modes 2>/dev/null
 done";
@@ -117,7 +119,7 @@ fn list(host: &Host, list: &str) {
     fs::write(host.path("/etc/peerage/hands.toml"), list).expect("root can write it");
 }
 
-/// All that a line of shell prints, whether it succeeds or not.
+/// Runs a shell command and returns its stdout and stderr, regardless of exit status.
 fn said(host: &Host, line: &str) -> String {
     host.run(&["sh", "-c", &format!("exec 2>&1; {line}")]).stdout
 }

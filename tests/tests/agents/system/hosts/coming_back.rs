@@ -1,4 +1,4 @@
-//! Hosts that reboot, lose their power, are paused, or are restarted one after the other.
+//! Recovery from reboots, power cuts, pauses and rolling restarts.
 
 use std::thread;
 use std::time::Duration;
@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 
 use super::writer::{Writer, holds_all};
 
-/// The longest stall that counts as one second.
+/// Maximum duration of a stall that still counts as one second.
 const STALL_MAX: Duration = Duration::from_millis(1_100);
 
-/// A pause that is longer than any failure detector waits, and that the watchdog has to outlast.
+/// A pause that exceeds every failure detector timeout, but must not trigger the watchdog.
 const PAUSE: Duration = Duration::from_secs(30);
 
-/// Room for the data of an agent that writes for some seconds.
+/// Volume size in MB, enough for several seconds of writes.
 const VOLUME_MEGABYTES: u64 = 64;
 
 #[test]
@@ -142,7 +142,7 @@ fn a_restart_of_agent_after_agent_loses_nothing_and_each_says_goodbye() {
     }
 }
 
-/// A writer on each host, each with some writes behind it.
+/// Starts a writer on each host and waits until each has made some writes.
 fn writers(site: &Site, name: &str) -> Vec<Writer> {
     let begin = |host: &Host| Writer::on(host, &format!("{name}/{}", host.name()));
     let writers: Vec<_> = site.iter().map(begin).collect();
@@ -150,7 +150,7 @@ fn writers(site: &Site, name: &str) -> Vec<Writer> {
     writers
 }
 
-/// Names and ids of all members, as a host knows them.
+/// Returns the names and IDs of all members, as seen by `host`.
 fn who_is_who(host: &Host) -> Vec<Value> {
     let list = || host.client().get("members").unwrap_or_default();
     let list = until("it lists all", LATER, list, |list| list.as_array().is_some());

@@ -1,4 +1,4 @@
-//! A data folder that is full, on a file system of its own, or another user's.
+//! Data directories that are full, on a separate file system, or owned by another user.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -11,13 +11,13 @@ use serde_json::{Value, json};
 
 use super::writer::holds_all;
 
-/// As small as a journaling file system can be and still hold an agent's data.
+/// Smallest journaling file system that holds an agent's data, in MB.
 const VOLUME_MEGABYTES: u64 = 16;
 
-/// How many documents are written at most before a full disk must have refused one.
+/// Maximum number of writes before the full disk must have refused one.
 const WRITES_MAX: usize = 10_000;
 
-/// The size of a value that soon needs another block of the disk.
+/// A value size, in bytes, that soon requires a new disk block.
 const VALUE_BYTES: usize = 4096;
 
 #[test]
@@ -30,8 +30,7 @@ fn a_full_disk_refuses_writes_with_its_cause_and_goes_on_when_there_is_room() {
     let (full, other) = (&site[0], &site[1]);
     let agent = full.unit("MainPID");
 
-    // The file that fills the disk lies in lost+found, which belongs to the file system, not to the
-    // agent.
+    // The filler file goes in `lost+found`, which belongs to the file system rather than the agent.
     let ballast = full.volume().path().join("lost+found/ballast");
     fill(&ballast);
     let (acknowledged, refusal) = write_until_refused(full);
@@ -46,7 +45,7 @@ fn a_full_disk_refuses_writes_with_its_cause_and_goes_on_when_there_is_room() {
         rows.any(|row| row["name"] == "pve-1" && row["notices"][0]["kind"] == "disk")
     };
     until("the other one shows it", LATER, members, shows);
-    // The node with the full disk still reads, for itself and for others, and stays alive.
+    // The node with the full disk still serves reads, locally and to peers, and stays alive.
     holds_all(full, &acknowledged);
     holds_all(other, &acknowledged);
     other.set("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
@@ -60,8 +59,7 @@ fn a_full_disk_refuses_writes_with_its_cause_and_goes_on_when_there_is_room() {
     holds_all(full, &acknowledged);
     assert_eq!(full.unit("MainPID"), agent, "it ran all the while");
 
-    // The agent may be started while the disk is full. It succeeds when there is room at the
-    // latest.
+    // If the agent is restarted on a full disk, it must come up once space is freed, at the latest.
     fill(&ballast);
     write_until_refused(full);
     full.run(&["systemctl", "restart", "peerage"]);
@@ -109,17 +107,17 @@ fn a_data_folder_elsewhere_takes_one_line_in_the_unit_and_the_journal_says_which
     host.shell("test -s /srv/peerage/journal");
 }
 
-/// Writes until nothing more fits.
+/// Writes to `path` until the file system is full.
 fn fill(path: &Path) {
     let mut file = File::create(path).unwrap();
     for size in [1 << 20, 4096, 512] {
         while file.write(&vec![0; size]).is_ok_and(|written| written > 0) {}
     }
-    // The file system may have put off a failed write until now.
+    // The file system may defer a write error until the sync.
     let _ = file.sync_all();
 }
 
-/// Sets documents until one is refused: the ones that were acknowledged, and the refusal.
+/// Writes documents until one is refused. Returns the acknowledged paths and the error.
 fn write_until_refused(host: &Host) -> (Vec<String>, Failure) {
     let mut acknowledged = Vec::new();
     for number in 0..WRITES_MAX {

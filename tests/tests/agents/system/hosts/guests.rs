@@ -1,4 +1,4 @@
-//! The guests of real engines, with the agent in its sandbox and the hands in theirs.
+//! Guests on real engines, with the agent and the helper in their systemd sandboxes.
 
 use std::fs;
 use std::thread;
@@ -13,7 +13,7 @@ const DOCKER: RealEngine = ENGINES[0];
 const PODMAN: RealEngine = ENGINES[1];
 const LIBVIRT: RealEngine = ENGINES[3];
 
-/// How an engine of `pve-1` stands, as this host sees it.
+/// Returns the status of an engine on `pve-1`, as seen by `host`.
 fn engine(host: &Host, word: &str) -> Value {
     let tree = host.client().get("tree?target=node:pve-1").unwrap_or_default();
     tree[0]["engines"]
@@ -57,7 +57,7 @@ fn the_guests_of_each_engine_are_seen_and_steered_from_another_node() {
         assert_eq!(told.to_lowercase(), host.at_engine(engine.told).to_lowercase(), "{shown}");
         assert!(shown["since"].is_string() && shown["memory_bytes"].as_u64() > Some(0), "{shown}");
 
-        // A VM without a system does not shut down.
+        // A VM without an operating system ignores shutdown requests.
         let actions: &[_] = match word {
             "libvirt" => &[("pause", "paused"), ("resume", "running"), ("kill", "stopped")],
             "machined" => &[("restart", "running"), ("stop", "stopped")],
@@ -98,7 +98,7 @@ fn the_guests_of_each_engine_are_seen_and_steered_from_another_node() {
     a_qemu_that_is_a_member_hangs_under_its_host(host, other);
 }
 
-/// The QEMU has the UUID from which a system in it would take its machine id.
+/// The QEMU process gets the UUID from which a guest OS would derive the other member's machine ID.
 fn a_qemu_that_is_a_member_hangs_under_its_host(host: &Host, other: &Host) {
     let uuid = other.shell("systemd-id128 machine-id --uuid");
     host.shell(&format!(
@@ -208,7 +208,7 @@ fn a_container_of_a_unit_is_stopped_through_it(host: &Host) {
     assert_eq!(states(), "active\nactive\n");
 }
 
-/// With `PEERAGE_TESTS_SOAK=600` it looks on for ten minutes.
+/// With `PEERAGE_TESTS_SOAK=600`, observes for ten minutes.
 #[test]
 fn idle_engines_end_and_are_not_started_again() {
     let Some(kit) = Kit::with_engines() else { return };
@@ -227,7 +227,7 @@ fn idle_engines_end_and_are_not_started_again() {
         || host.shell(&format!("systemctl show -p InactiveExitTimestampMonotonic {daemons}"));
     let before = starts();
 
-    // Only time can show that nothing happens.
+    // Sleep, because the test asserts that nothing happens.
     thread::sleep(lasting(Duration::from_secs(12), Duration::from_secs(600)));
 
     assert!(runs(&host.guest("podman", "one")) && engine(host, "libvirt")["health"] == "ok");

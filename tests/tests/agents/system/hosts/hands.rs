@@ -1,4 +1,4 @@
-//! What root does for the agent, started by systemd when the agent asks.
+//! The privileged helper, started by systemd socket activation.
 
 use std::fs;
 
@@ -35,7 +35,7 @@ fn settings_reach_files_and_units_of_a_host_as_far_as_root_lists_them() {
         "{journal}"
     );
 
-    // Nobody else may ask.
+    // Other users cannot connect to the helper.
     let asked = host.shell(
         "setpriv --reuid=nobody --regid=nogroup --clear-groups perl -MIO::Socket::UNIX -e \
          'print IO::Socket::UNIX->new(Peer => \"/run/peerage-hands.sock\") ? \"in\" : \"out\"'",

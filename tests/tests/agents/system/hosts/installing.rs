@@ -1,4 +1,4 @@
-//! From the package to a member.
+//! Installing the package and joining a cluster.
 
 use std::fs;
 use std::thread;
@@ -8,7 +8,7 @@ use peerage_tests::hosts::{Host, Kit, Site};
 use peerage_tests::patience::{LATER, SOON, until};
 use serde_json::json;
 
-/// A user without any rights, and its group.
+/// Command prefix that runs a program as the unprivileged user `nobody`.
 const NOBODY: &str = "setpriv --reuid=65534 --regid=65534";
 
 #[test]
@@ -29,7 +29,7 @@ fn what_the_package_installs_runs_and_knows_who_may_do_what() {
     assert_eq!(host.unit("StatusText"), "standalone");
     assert_eq!(host.shell("systemctl --failed --plain --no-legend"), "");
 
-    // Every user of the host may look; only root and the group may act.
+    // Every local user can read. Only root and the `peerage` group can write.
     let as_nobody = |groups: &str, command: &str| {
         host.run(&["sh", "-c", &format!("{NOBODY} {groups} peerage {command}")])
     };
@@ -51,7 +51,8 @@ fn ten_hosts_join_by_a_pasted_token_or_by_themselves() {
     founder.cli(&["create", DATA_CENTER]).exits(0);
     let token = founder.cli(&["invite", "--uses", "9"]).exits(0).stdout;
 
-    // Eight hosts join at once as `invite` advises, so that no other user sees the token.
+    // Eight hosts join concurrently, passing the token on stdin as `invite` advises, so that other
+    // users cannot see it.
     thread::scope(|scope| {
         for host in &site[1..9] {
             let token = token.trim();
@@ -62,7 +63,8 @@ fn ten_hosts_join_by_a_pasted_token_or_by_themselves() {
         }
     });
 
-    // The last host joins as by a provisioning tool, which at first writes a wrong file.
+    // The last host joins through a token file, as with a provisioning tool. The file is invalid at
+    // first.
     fs::write(lonely.path("/etc/peerage/join"), "peerage1-nonsense\n").unwrap();
     lonely.shell("chown root:peerage /etc/peerage/join && chmod 640 /etc/peerage/join");
     lonely.shell("echo 'join_file = \"/etc/peerage/join\"' >>/etc/peerage/peerage.toml");
@@ -71,7 +73,7 @@ fn ten_hosts_join_by_a_pasted_token_or_by_themselves() {
     let names_the_file = |said: &String| said.contains("/etc/peerage/join");
     let said = until("the journal says why", LATER, warnings, names_the_file);
     assert!(said.contains("not joined yet"), "{said}");
-    // The agent reads the file again without anybody's help.
+    // The agent rereads the file automatically.
     fs::write(lonely.path("/etc/peerage/join"), &token).unwrap();
 
     site.all_see_all();
@@ -83,7 +85,7 @@ fn ten_hosts_join_by_a_pasted_token_or_by_themselves() {
     assert_eq!(founder.journal(&["--priority=err"]), "");
 }
 
-/// Mode and owner of a file.
+/// Returns the mode and owner of a file.
 fn owner(host: &Host, path: &str) -> String {
     host.shell(&format!("stat --format='%a %U:%G' {path}"))
 }

@@ -1,5 +1,5 @@
-//! The package on real hosts, under systemd: what its administrator does, and what happens to
-//! hosts. Where hosts cannot be booted each test says so.
+//! The package on real hosts under systemd: administration and host failures. Each test reports
+//! itself as skipped if hosts cannot be booted.
 
 mod certs;
 mod coming_back;

@@ -1,4 +1,4 @@
-//! What becomes of a node when its package is upgraded, removed and purged.
+//! Upgrading, removing and purging the package.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use peerage_tests::hosts::{Host, Kit, Site};
 use peerage_tests::patience::{LATER, SOON, until};
 use serde_json::json;
 
-/// The version of the package that is upgraded to.
+/// Package version to upgrade to.
 const NEWER: &str = "99.0-1";
 
 #[test]
@@ -19,7 +19,7 @@ fn an_upgrade_of_host_after_host_keeps_data_and_configuration() {
     let folder = tempfile::tempdir().unwrap();
     let newer = newer_package(kit.package(), folder.path());
     let before = site[0].cli(&["status", "--json"]).json()["datacenter"].clone();
-    // An administrator's own line, which no upgrade may take away.
+    // A local configuration change, which the upgrade must preserve.
     site[1].shell("echo 'log = \"info,peerage::mesh=debug\"' >>/etc/peerage/peerage.toml");
 
     for (round, host) in site.iter().enumerate() {
@@ -28,7 +28,7 @@ fn an_upgrade_of_host_after_host_keeps_data_and_configuration() {
         host.run(&["dpkg", "--install", "/srv/newer.deb"]).exits(0);
         assert_ne!(host.unit("MainPID"), ran_before, "the new binary runs");
         assert_eq!(host.shell("dpkg-query --show --showformat='${Version}' peerage"), NEWER);
-        // Hosts with the old and the new version write, and all of them read it.
+        // Writes replicate between hosts with the old and the new version.
         for writer in site.iter() {
             writer.answers();
             let path = format!("round/{round}/{}", writer.name());
@@ -64,7 +64,8 @@ fn a_removed_package_leaves_the_node_and_a_purged_one_nothing_but_its_user() {
     assert_eq!(second.cli(&["status", "--json"]).json()["node"]["id"], node, "who it was");
     assert_eq!(second.fields("storages/nas1"), json!({ "server": "10.0.0.9" }));
 
-    // Join Information may lie beside the configuration; a secret must not be left behind.
+    // Purging must also delete Join Information in the configuration directory, since it is a
+    // secret.
     second.shell("touch /etc/peerage/join");
     second.run(&["dpkg", "--purge", "peerage"]).exits(0);
     for gone in ["/var/lib/peerage", "/etc/peerage", "/run/peerage", "/usr/bin/peerage"] {
@@ -74,7 +75,7 @@ fn a_removed_package_leaves_the_node_and_a_purged_one_nothing_but_its_user() {
     second.shell("getent passwd peerage");
     assert_eq!(second.shell("systemctl --failed --plain --no-legend"), "");
 
-    // After a new installation the host is another node, which knows of no Data Center.
+    // After reinstallation the host is a new, standalone node.
     second.install();
     second.answers();
     let status = second.cli(&["status", "--json"]).json();
@@ -89,7 +90,7 @@ fn rejoin(seed: &Host, host: &Host) {
     host.cli(&["join", token.trim(), "--yes"]).exits(0);
 }
 
-/// The same package under a higher version.
+/// Repackages `package` with a higher version.
 fn newer_package(package: &Path, folder: &Path) -> PathBuf {
     let (tree, newer) = (folder.join("tree"), folder.join("newer.deb"));
     Ran::run(Command::new("dpkg-deb").arg("--raw-extract").arg(package).arg(&tree), "").exits(0);

@@ -1,5 +1,5 @@
-//! Storages that systemd mounts. A file system in user space stands in for the server, since a container can mount
-//! no NFS or SMB: it hangs in the same way when its process is stopped.
+//! Storages mounted by systemd. A container cannot mount NFS or SMB, so a FUSE file system stands
+//! in for the server. It hangs in the same way when its process is stopped.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use peerage_tests::hosts::{Host, Kit, Site};
 use peerage_tests::patience::{LATER, until};
 use peerage_tests::skipped;
 
-/// In place of `mount.nfs` and `mount.cifs`.
+/// Mock script for `mount.nfs` and `mount.cifs`.
 const MOUNT: &str = r#"#!/bin/sh
 echo "$*" >>/srv/asked
 while test -e /srv/slow; do sleep 0.1; done
@@ -61,7 +61,7 @@ fn hands_that_were_killed_finish_a_mount_and_its_removal() {
     tells(host, "win", WELL);
     assert_eq!(host.shell("grep -rl hunter2 /etc /srv/asked | xargs stat -c '%U %a'"), "root 600");
 
-    // A program uses it, so it stays.
+    // The mount is busy, so it cannot be removed.
     host.shell(
         "systemd-run --unit=user --property=Type=exec sh -c 'exec sleep 600 >/mnt/win/file'",
     );
@@ -102,7 +102,7 @@ fn no_storage_hides_files_or_leads_root_out_of_the_listed_folder() {
     assert_eq!(host.shell("find /opt /mnt/disk /mnt/own -mindepth 1"), "");
 }
 
-/// One host in a Data Center that may have storages in `/mnt`.
+/// Starts a one-node cluster whose allowlist permits storages in `/mnt`.
 fn site() -> Option<Site> {
     let site = Site::founded(&Kit::here()?, 1);
     let host = &site[0];
@@ -118,7 +118,7 @@ fn site() -> Option<Site> {
     Some(site)
 }
 
-/// What `settings status` tells of a storage that is as it is set.
+/// Substring of `settings status --json` for a storage that is fully applied.
 const WELL: &str = "\"why\":null";
 
 #[track_caller]

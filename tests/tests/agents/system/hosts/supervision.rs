@@ -1,4 +1,4 @@
-//! What systemd does for an agent that hangs, crashes, or cannot start.
+//! Supervision by systemd of an agent that hangs, crashes or cannot start.
 
 use peerage_tests::fleet::DATA_CENTER;
 use peerage_tests::hosts::{Host, Kit, Site};
@@ -13,7 +13,7 @@ fn an_agent_that_hangs_or_crashes_is_started_anew_with_what_it_had() {
     let host = &site[0];
     host.install();
     assert_eq!(host.unit("WatchdogUSec"), "1min");
-    // The test shortens the watchdog's time, to wait less.
+    // Shorten the watchdog timeout to speed up the test.
     host.shell("mkdir -p /run/systemd/system/peerage.service.d");
     host.shell("cd /run/systemd/system/peerage.service.d && printf '[Service]\\nWatchdogSec=3s\\n' >soon.conf");
     host.shell("systemctl daemon-reload && systemctl restart peerage");
@@ -24,8 +24,8 @@ fn an_agent_that_hangs_or_crashes_is_started_anew_with_what_it_had() {
         (Signal::STOP, "Watchdog timeout"),
         (Signal::KILL, "status=9/KILL"),
         (Signal::ABORT, "status=6/ABRT"),
-        // These signals do not mean the unit, which only `systemctl stop` stops, so systemd starts
-        // it again.
+        // Only `systemctl stop` stops the unit, so systemd also restarts the agent after these
+        // signals.
         (Signal::TERM, "Scheduled restart job"),
         (Signal::QUIT, "Scheduled restart job"),
     ] {

@@ -1,4 +1,4 @@
-//! What a person sees who joins at a terminal.
+//! Interactive prompts on a terminal.
 
 use std::io::{Read, Write};
 use std::process::{Child, ChildStdin, Stdio};
@@ -39,7 +39,7 @@ fn a_terminal_is_asked_for_the_password_and_does_not_show_it() {
     assert_eq!(kept["fields"]["value"], "hunter2");
 }
 
-/// A command on a host's terminal.
+/// A command running on a host's pseudo-terminal.
 struct Dialog {
     command: Child,
     input: ChildStdin,
@@ -47,7 +47,7 @@ struct Dialog {
 }
 
 impl Dialog {
-    /// Runs it on a terminal of its own.
+    /// Runs `line` on a new pseudo-terminal.
     fn on(host: &Host, line: &str) -> Self {
         let mut script =
             host.command(&["script", "--quiet", "--return", "--command", line, "/dev/null"]);
@@ -65,7 +65,7 @@ impl Dialog {
         Self { command, input, shown }
     }
 
-    /// Waits until this is on the screen, and returns all that is.
+    /// Waits until the output contains `words`, and returns all output.
     #[track_caller]
     fn asks(&self, words: &str) -> String {
         let shown = || self.shown.lock().unwrap().clone();
@@ -76,7 +76,7 @@ impl Dialog {
         writeln!(self.input, "{line}").unwrap();
     }
 
-    /// Waits until the command ends, and returns all that was on the screen.
+    /// Waits for the command to exit with `code`, and returns all output.
     #[track_caller]
     fn ends_with(mut self, code: i32) -> String {
         let ended = exit_of(&mut self.command, LATER);

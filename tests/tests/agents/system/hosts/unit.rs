@@ -1,10 +1,12 @@
-//! What the unit keeps the agent from, seen on the running agent and tried from where it is.
+//! The systemd sandbox, checked by inspecting the running agent and by probing from inside its
+//! unit.
 
 use std::fs;
 
 use peerage_tests::hosts::{Host, Kit, Site};
 
-/// Tries what a process that was taken over would try. Each line: what, and whether it went well.
+/// Perl script that attempts what a compromised process would. Prints each action and whether it
+/// succeeded.
 const INTRUDER: &str = r#"
 use strict;
 use POSIX ();
@@ -65,14 +67,14 @@ fn whoever_takes_the_agent_over_finds_nothing_to_do() {
     host.install();
     fs::write(host.path("/usr/local/lib/intruder.pl"), INTRUDER).unwrap();
 
-    // The intruder runs in the agent's place, in its unit with all restrictions.
+    // The script replaces the agent in its unit, with all restrictions.
     let sandboxed = in_the_agents_place(host, "/usr/bin/perl /usr/local/lib/intruder.pl");
     let mut allowed: Vec<_> = sandboxed.lines().filter_map(|l| l.strip_suffix(": done")).collect();
     allowed.sort_unstable();
     assert_eq!(allowed, ["write /tmp", "write /var/lib/peerage"], "{sandboxed}");
     let tried = sandboxed.lines().filter(|line| line.ends_with(": denied")).count();
 
-    // Without the unit root can do most of it: so it is the unit that denies.
+    // Control: outside the unit root can do most of this, so the denials come from the sandbox.
     let free = host.shell("perl /usr/local/lib/intruder.pl");
     let denied = free.lines().filter(|line| line.ends_with(": denied")).count();
     assert!(denied + 8 < tried, "{free}");
@@ -81,7 +83,7 @@ fn whoever_takes_the_agent_over_finds_nothing_to_do() {
     host.answers();
 }
 
-/// Runs a command as the agent's unit would, once, and returns what it printed.
+/// Runs `command` once in the agent's unit, and returns its output.
 fn in_the_agents_place(host: &Host, command: &str) -> String {
     let shipped = host.shell("cat /usr/lib/systemd/system/peerage.service");
     let once = shipped.lines().map(|line| match line.split_once('=') {

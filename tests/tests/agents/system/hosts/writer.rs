@@ -1,4 +1,4 @@
-//! A client that writes all the time, and remembers which writes were acknowledged.
+//! A client that writes continuously and records which writes were acknowledged.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -9,10 +9,10 @@ use peerage_tests::hosts::Host;
 use peerage_tests::patience::{LATER, until};
 use serde_json::json;
 
-/// How long it rests between two writes: there are others on the machine.
+/// Delay between writes, to leave CPU time for other tests.
 const REST: Duration = Duration::from_millis(2);
 
-/// It writes `PREFIX/0`, `PREFIX/1` and so on, until it is stopped or a write fails.
+/// Writes `PREFIX/0`, `PREFIX/1` and so on, until it is stopped or a write fails.
 pub(crate) struct Writer {
     prefix: String,
     acknowledged: Arc<AtomicUsize>,
@@ -21,7 +21,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Begins to write on this host.
+    /// Starts writing on `host`.
     pub(crate) fn on(host: &Host, prefix: &str) -> Self {
         let (acknowledged, stop) =
             (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
@@ -41,7 +41,7 @@ impl Writer {
         Self { prefix: prefix.to_owned(), acknowledged, stop, writing }
     }
 
-    /// Waits until this many more writes were acknowledged.
+    /// Waits until `more` further writes are acknowledged.
     #[track_caller]
     pub(crate) fn gets_on_by(&self, more: usize) {
         let count = || self.acknowledged.load(Ordering::Relaxed);
@@ -49,7 +49,7 @@ impl Writer {
         until(&format!("{} gets on", self.prefix), LATER, count, |count| *count >= enough);
     }
 
-    /// Stops, and returns what was acknowledged.
+    /// Stops the writer and returns the acknowledged paths.
     pub(crate) fn stop(self) -> Vec<String> {
         self.stop.store(true, Ordering::Relaxed);
         self.writing.join().expect("a writer does not panic");
@@ -58,7 +58,7 @@ impl Writer {
     }
 }
 
-/// Waits until a host holds all of these documents.
+/// Waits until `host` has all of these documents.
 #[track_caller]
 pub(crate) fn holds_all(host: &Host, paths: &[String]) {
     let missing = || {

@@ -1,4 +1,4 @@
-//! Somebody who has the key of a member, and does at random all that a member can do to the others.
+//! An attacker who holds a member's key and runs random attacks against the other members.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::thread;
@@ -33,86 +33,86 @@ use serde::Serialize;
 use serde_bytes::{ByteArray, ByteBuf};
 use serde_json::json;
 
-/// What the names of members begin with that it makes up.
+/// Name prefix of fake members.
 pub(crate) const GUEST: &str = "guest";
 
-/// What the names begin with that it gives other members.
+/// Prefix of the names that the intruder gives to other members.
 pub(crate) const RENAMED: &str = "renamed";
 
-/// Below what path it writes settings, and how many documents it writes there at most.
+/// Path prefix of the intruder's documents, of which there are at most [`OWN_MAX`].
 pub(crate) const OWN: &str = "hostile";
 const OWN_MAX: u64 = 3_000;
 
-/// Below what path it writes in the names of strangers: among its own settings, which are all taken back.
+/// Path prefix of changes signed by unadmitted keys. It is below [`OWN`], all of which is reverted.
 const OF_STRANGERS: &str = "hostile/strangers";
 
-/// How many members and invitations it makes up.
+/// Maximum number of fake members.
 const GUESTS_MAX: usize = 200;
 const INVITES_MAX: usize = 500;
 
-/// How many frames it keeps, to say them again.
+/// Number of pushed frames kept for replay.
 const FRAMES_KEPT: usize = 64;
 
-/// How long a peer may take to answer what it is told, and how long a session is held open.
+/// Timeout for a peer's response.
 const PATIENCE: Duration = Duration::from_secs(2);
 const HELD_FOR: Duration = Duration::from_secs(60);
 
-/// How many of a hundred pushes name a wrong floor. Their changes wait for a while.
+/// Percentage of pushes with a wrong GC watermark. The receiver defers their changes for a while.
 const WRONG_FLOOR_PERCENT: u64 = 10;
 
-/// A number that no writer reaches.
+/// A sequence number that no writer reaches.
 const FAR: u64 = 1 << 50;
 
-/// What it does.
+/// An attack by the intruder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Deed {
-    /// It writes very many settings.
+    /// Writes a large number of settings.
     FloodsWithNews,
-    /// It says again and again what all know.
+    /// Repeatedly replays known changes.
     FloodsWithWhatIsKnown,
-    /// It says in a session that it has seen very much, and shows signatures that do not hold.
+    /// Claims a huge version vector in a sync session, with invalid signatures.
     ClaimsToHaveSeen,
-    /// It supersedes all that others will ever write to a document.
+    /// Supersedes all future writes of other nodes to a document.
     ClaimsTheFuture,
-    /// It writes with the latest stamp that there is.
+    /// Writes with the maximum timestamp.
     WritesInTheYear9999,
-    /// It gives one number to two changes, and shows each to other members.
+    /// Equivocates: signs two changes with the same dot and sends them to different members.
     SignsTwice,
-    /// It asks to remove other members.
+    /// Requests the removal of other members.
     RemovesMembers,
-    /// It lets in members that do not exist.
+    /// Admits members that do not exist.
     LetsInGuests,
-    /// It makes invitations.
+    /// Creates invitations.
     Invites,
-    /// It takes away the words by which others object to their removal.
+    /// Unsets the fields with which other members contest their removal.
     SilencesObjections,
-    /// It gives others names, and the Data Center, too.
+    /// Renames other members and the cluster.
     Renames,
-    /// It says that others are reached elsewhere.
+    /// Publishes false addresses for other members.
     SaysThatOthersMoved,
-    /// It sends records and documents that are larger than any may be.
+    /// Sends oversized records and documents.
     WritesTooMuch,
-    /// It brings changes of writers that nobody let in.
+    /// Sends changes signed by unadmitted keys.
     SpeaksForStrangers,
-    /// It sends what does not read, on a stream of any kind.
+    /// Sends garbage on a stream of a random kind.
     Babbles,
-    /// It opens sessions of any kind, and never ends them.
+    /// Opens streams of a random kind and holds them open.
     HoldsSessions,
-    /// It asks others to carry packets, and brings packets that nobody sent.
+    /// Sends bogus relay requests and forged relayed packets.
     SendsAstray,
-    /// It says goodbye, and stays.
+    /// Sends a leave message but keeps running.
     SaysGoodbye,
-    /// It says that others are dead.
+    /// Declares other members down.
     CallsOthersDead,
-    /// Until its next deed it refuses whoever dials it, with evidence that proves nothing.
+    /// Refuses all incoming connections with invalid evidence, until the next attack.
     RefusesDials,
-    /// It says of itself and others what is not so.
+    /// Publishes false metadata about itself and other nodes.
     SpoofsVitals,
-    /// It sends very many datagrams.
+    /// Sends a large number of datagrams.
     FloodsWithDatagrams,
-    /// It says that all members agreed to forget something.
+    /// Forges a GC certificate.
     SaysThatAllAgreed,
-    /// It tells other members, as root of its host, to go and to remove each other.
+    /// As root of its host, asks other members to leave or to remove each other.
     OrdersOthersOut,
 }
 
@@ -145,16 +145,16 @@ impl Deed {
     ];
 }
 
-/// Whoever has the key.
+/// The attacker's state.
 pub(crate) struct Intruder {
     hostile: Hostile,
     dice: Dice,
-    /// What it has heard of the Data Center, and what it writes in its own name.
+    /// The cluster state received so far, and the intruder's own writes.
     replica: Replica,
-    /// A failure detector whose clock runs ahead, so that nobody answers it in time.
+    /// A failure detector with a fast clock, so that every probe times out.
     detector: Liveness,
     ahead: Duration,
-    /// The last frames that it pushed.
+    /// The most recently pushed frames.
     said: VecDeque<Bytes>,
     guests: Vec<NodeId>,
     invites: usize,
@@ -178,8 +178,7 @@ impl Intruder {
         }
     }
 
-    /// Uses up the removals that a member may write alone: on members that do not exist. Answers with
-    /// their names.
+    /// Spends the member's allowance of unconfirmed removals on fake members. Returns their names.
     pub(crate) fn uses_up_its_removals(&mut self) -> Vec<String> {
         self.hostile.connect();
         self.listen();
@@ -195,7 +194,7 @@ impl Intruder {
             let removal = roster.removal(me, now().wall_ms);
             changes.extend(self.write(&member_path(&id).to_string(), removal));
         }
-        // Each of them must be taken.
+        // All of these changes must be accepted, so use valid frames.
         for changes in chunks(&changes) {
             let (relay, receipt, floor) = (false, false, 0);
             self.tell(PushFrame::Changes { changes, relay, receipt, floor }.encode().into());
@@ -203,8 +202,8 @@ impl Intruder {
         names
     }
 
-    /// Renames members, invites, lets guests in and writes a setting, so that all members take it.
-    /// It must still be connected, and must not have struck yet.
+    /// Renames members, creates an invitation, admits fake members and writes a setting, in a way
+    /// that all members accept. Must be called while connected and before the first attack.
     pub(crate) fn leaves_traces(&mut self) {
         for deed in [Deed::Renames, Deed::Invites, Deed::LetsInGuests] {
             self.commit(deed);
@@ -213,17 +212,18 @@ impl Intruder {
         self.push(written.as_slice());
     }
 
-    /// Pushes its last frames again: those on a connection that ended are lost.
+    /// Pushes the recent frames again, since frames on a closed connection are lost.
     pub(crate) fn repeats(&self) {
         self.said.iter().for_each(|frame| _ = self.hostile.push(frame));
     }
 
-    /// Ends it. Answers with how often it did what.
+    /// Consumes the intruder and returns how often each attack ran.
     pub(crate) fn done(self) -> BTreeMap<Deed, usize> {
         self.done
     }
 
-    /// Does one thing, while it is connected with all members: earlier deeds may have ended connections.
+    /// Runs one attack, after reconnecting to all members: earlier attacks may have closed
+    /// connections.
     pub(crate) fn strike(&mut self, deed: Deed) {
         self.hostile.turn(Manner::Welcomes);
         eventually("the intruder reaches all members", LATER, || self.hostile.try_connect());
@@ -384,17 +384,17 @@ impl Intruder {
         (0..self.dice.below(bytes_max)).map(|_| noise.draw() as u8).collect()
     }
 
-    /// A change of each writer that is later than all that it will write.
+    /// Returns, for each writer, a dot beyond anything that it will ever write.
     fn far(&self) -> impl Iterator<Item = Dot> {
         self.replica.vector().iter().map(|(writer, _)| Dot { writer: *writer, seq: FAR })
     }
 
-    /// Writes as the member would, and tells nobody yet.
+    /// Makes a valid local write without pushing it.
     fn write(&mut self, path: &str, edit: Edit) -> Option<SignedChange> {
         let actor = Actor { who: "root".into(), via: "socket".into() };
         let path = path.parse().expect("a path");
         let written = self.replica.write(&path, edit, actor, self.dice.draw(), now());
-        // A field that it would take away may be gone.
+        // Fails if a field to be unset no longer exists.
         let (written, outputs) = written.ok()?;
         self.replica.committed(&outputs.commit);
         written.change
@@ -426,13 +426,13 @@ impl Intruder {
 
     fn frame(&mut self, changes: Vec<ByteBuf>) -> Bytes {
         let (relay, receipt) = (self.dice.chance(50), self.dice.chance(50));
-        // Before its first strike, all that it pushes must be taken.
+        // Before the first attack, every push must be accepted.
         let is_wrong = !self.done.is_empty() && self.dice.chance(WRONG_FLOOR_PERCENT);
         let floor = if is_wrong { self.dice.draw() } else { 0 };
         PushFrame::Changes { changes, relay, receipt, floor }.encode().into()
     }
 
-    /// A small setting that it has written, as a change of another writer.
+    /// Returns a small unsigned change, attributed to a new writer of `node`.
     fn draft(&mut self, node: NodeId) -> Change {
         let mut change = loop {
             if let Some(written) = self.write_own() {
@@ -445,7 +445,7 @@ impl Intruder {
         change
     }
 
-    /// Signs what no agent signs, and pushes it to all.
+    /// Signs a change that no honest agent would make, and pushes it to all members.
     fn forge(&mut self, alter: impl FnOnce(&mut Change)) {
         let mut change = self.draft(self.me());
         alter(&mut change);
@@ -490,7 +490,7 @@ impl Intruder {
         self.hostile.push(&frame);
     }
 
-    /// Lets a node in that does not exist.
+    /// Admits a node that does not exist.
     fn admit(&mut self) -> Option<(NodeId, SignedChange)> {
         if self.guests.len() >= GUESTS_MAX {
             return None;
@@ -529,7 +529,7 @@ impl Intruder {
         self.say(&invite_path(&invite).to_string(), Roster::inviting(&invitation));
     }
 
-    /// Hears what the others have written.
+    /// Pulls changes from a random member.
     fn listen(&mut self) {
         let have = self.have();
         let (vector, parts) = (self.replica.vector().clone(), self.replica.parts(0));
@@ -666,7 +666,7 @@ impl Intruder {
         self.hostile.mesh().disconnect_all(code, "goodbye");
     }
 
-    /// Waits for answers with a clock that runs ahead, and tells all what it finds.
+    /// Runs the failure detector with a fast clock, and gossips the resulting false failures.
     fn call_others_dead(&mut self) {
         let others: Ring = self.hostile.others().iter().copied().collect();
         self.send_at(|detector, now| detector.members(now, others));
@@ -702,7 +702,7 @@ impl Intruder {
             RefusalCode::DuplicateIdentity,
         ];
         let code = *self.dice.pick(&codes).expect("there are codes");
-        // A removal that it signed itself.
+        // The evidence is a removal signed by the intruder itself.
         let other = self.other();
         let removal = Roster::default().removal(self.me(), now().wall_ms);
         let mut change = self.draft(self.me());
@@ -711,7 +711,8 @@ impl Intruder {
         let evidence = vec![signed(&change, self.hostile.key())];
         let refusal = Refusal { evidence, ..Refusal::new(code, "you are not") };
         self.hostile.turn(Manner::Refuses(refusal));
-        // Members that keep a connection with it dial it again. Among many guests there may be none.
+        // Members that have the intruder in their active view redial it. With many fake members,
+        // there may be none.
         let (dialled, begun) = (self.hostile.dialled(), Instant::now());
         self.hostile.mesh().disconnect_all(CloseCode::Dropped, "");
         while self.hostile.dialled() == dialled && begun.elapsed() < PATIENCE {
@@ -760,7 +761,7 @@ impl Intruder {
     }
 }
 
-/// What is left of a change that nobody made.
+/// Returns a forged signed head for a change that does not exist.
 fn made_up(dot: Dot) -> Tally {
     #[derive(Serialize)]
     struct MadeUp {

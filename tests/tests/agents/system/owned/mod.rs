@@ -1,9 +1,9 @@
-//! One host of ten is owned: for a while somebody does with its key all that can be done. Then it is
-//! removed, and nothing of it is left but what people may want to look at.
+//! One of ten nodes is compromised: an attacker uses its key for every available attack. After the
+//! node is removed, only the audit trail remains.
 //!
-//! - `PEERAGE_OWNED=n` lets it go on for so many seconds.
-//! - `PEERAGE_SEED=n` begins with the same dice.
-//! - `PEERAGE_DEEDS=A,B` lets it do only that.
+//! - `PEERAGE_OWNED=n` runs the attack for `n` seconds.
+//! - `PEERAGE_SEED=n` sets the random seed.
+//! - `PEERAGE_DEEDS=A,B` runs only the named attacks.
 
 mod intruder;
 mod writers;
@@ -23,29 +23,30 @@ use peerage_tests::{Agent, Fleet, Verdicts};
 use intruder::{Deed, GUEST, Intruder, OWN};
 use writers::{Over, Writers, documents_below};
 
-/// How many agents there are.
+/// Number of agents.
 const NODES: usize = 10;
 
-/// How long the intruder goes on, unless `PEERAGE_OWNED` says otherwise.
+/// Duration of the attack, unless `PEERAGE_OWNED` is set.
 const OWNED_FOR: Duration = Duration::from_secs(20);
 
-/// How long it rests at most between two deeds.
+/// Maximum delay between two attacks, in milliseconds.
 const REST_MS_MAX: u64 = 60;
 
-/// How often the others are looked at meanwhile.
+/// Interval between checks of the honest nodes.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// By how much an agent may grow, beside what it keeps of the settings and their history.
+/// Maximum growth of an agent's memory in bytes, excluding the settings and their history.
 const MORE_BYTES: f64 = 150e6;
 
-/// How much memory a byte of a small change takes: a change of one number has 315 bytes, and takes 1.4 kB.
+/// Bytes of memory per encoded byte of a small change: setting one number encodes to 315 bytes and
+/// takes 1.4 kB.
 const MEMORY_PER_BYTE: f64 = 4.5;
 
-/// How long all may take to hold the same once the intruder is out.
+/// Timeout for convergence after the intruder is removed.
 const ALIKE_WITHIN: Duration = Duration::from_secs(90);
 
-/// What the history must say of the intruder. It begins with these deeds, since the dice may never
-/// choose them.
+/// Strings that the intruder's audit log must contain. These attacks run first, since random
+/// selection might never pick them.
 const TRACES: [&str; 4] = ["gave ", "made the invitation", "let guest", OWN];
 
 #[test]
@@ -74,7 +75,7 @@ fn an_owned_host_harms_no_other_and_what_it_did_is_taken_back() {
 
     let kept = Writers::write_during(&fleet, || {
         go_on(&mut intruder, &fleet, &mut verdicts, Dice::new(seed.into()));
-        // So many members that it made up are out of reach that this node may seem cut off.
+        // With so many unreachable fake members, this node may appear isolated, hence `--force`.
         fleet[0].cli(&["remove", &id, "--force"]).exits(0);
         fleet.all_see(owned.name(), &["removed"], LATER);
     });
@@ -96,7 +97,7 @@ fn an_owned_host_harms_no_other_and_what_it_did_is_taken_back() {
     assert!(grown.iter().all(|(more, kept)| more - kept < MORE_BYTES / 1e6), "{grown:?}");
 
     assert_eq!(is_all_listed(&fleet[1], &id), Ok(()));
-    // A field whose earlier value nobody keeps stays, and is named.
+    // A field whose previous value is no longer stored is left unchanged and reported.
     let told = fleet[1].cli(&["settings", "revert", "--by", &id, "--since", "ever"]);
     println!("taken back: {:.500}", told.stderr);
     let is_named = |path: &String| told.stderr.contains(&format!("{path}: x stays"));
@@ -109,21 +110,21 @@ fn an_owned_host_harms_no_other_and_what_it_did_is_taken_back() {
     kept.are_all_on(&fleet);
 }
 
-/// Checks that an agent's history of the owned node shows all [`TRACES`].
+/// Checks that the agent's audit log of the compromised node contains all [`TRACES`].
 fn is_all_listed(agent: &Agent, id: &str) -> Result<(), String> {
     let listed = agent.cli(&["settings", "history", "--by", id]).exits(0).stdout;
     let missing = TRACES.iter().find(|words| !listed.contains(*words));
     missing.map_or(Ok(()), |words| Err(format!("{words:?} is missing: {listed:.2000}")))
 }
 
-/// How many bytes an agent keeps of the settings, their history and all records.
+/// Returns the bytes that an agent stores for settings, history, tombstones and records.
 fn kept_bytes(agent: &Agent) -> f64 {
     let room = agent.status()["settings"]["room"].clone();
     let parts = ["live_bytes", "history_bytes", "marker_bytes", "record_bytes"];
     parts.iter().filter_map(|part| room[part].as_f64()).sum()
 }
 
-/// Lets the intruder do what it likes for as long as was asked for, and looks after the others.
+/// Runs random attacks for the configured time while monitoring the honest nodes.
 fn go_on(intruder: &mut Intruder, fleet: &Fleet, verdicts: &mut Verdicts, mut dice: Dice) {
     let chosen = env::var("PEERAGE_DEEDS").unwrap_or_default();
     let is_chosen = |deed: &Deed| {
@@ -139,21 +140,21 @@ fn go_on(intruder: &mut Intruder, fleet: &Fleet, verdicts: &mut Verdicts, mut di
                 intruder.strike(*dice.pick(&deeds).expect("there are deeds of that name"));
                 thread::sleep(Duration::from_millis(dice.below(REST_MS_MAX)));
             }
-            // Its removal must not depend on whether it lets the others in.
+            // Removal must work even if the intruder refuses connections.
             if dice.chance(50) {
                 intruder.strike(Deed::RefusesDials);
             }
         });
         let _over = Over(&is_over);
         while !striking.is_finished() {
-            // An agent keeps some thousand events.
+            // Poll often: an agent keeps only a few thousand events.
             nobody_is_out(fleet, verdicts);
             thread::sleep(LOOK_EVERY);
         }
     });
 }
 
-/// Checks that each honest node belongs, and that none was called down.
+/// Asserts that every honest node is still a member and none was declared down.
 #[track_caller]
 fn nobody_is_out(fleet: &Fleet, verdicts: &mut Verdicts) {
     verdicts.read(fleet);

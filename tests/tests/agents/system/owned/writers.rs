@@ -1,4 +1,4 @@
-//! Honest people who write settings on all honest nodes, and remember what was acknowledged.
+//! Background writers on all honest nodes, which record the acknowledged writes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,32 +9,32 @@ use std::time::{Duration, Instant};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// Below what path they write.
+/// Path prefix of the written documents.
 const WORK: &str = "work";
 
-/// How many documents each writes, in turn.
+/// Number of documents that each writer cycles through.
 const DOCUMENTS: u64 = 100;
 
-/// How long each rests after a write.
+/// Delay after each write.
 const REST: Duration = Duration::from_millis(200);
 
-/// How long a write may take.
+/// Maximum duration of a write.
 const WRITE_WITHIN: Duration = Duration::from_secs(5);
 
-/// What was acknowledged.
+/// The acknowledged writes.
 #[derive(Default)]
 pub(crate) struct Writers {
-    /// The last number that each document was given.
+    /// The last value written to each document.
     kept: BTreeMap<String, u64>,
     writes: usize,
     longest: Duration,
 }
 
 impl Writers {
-    /// Writes on all nodes for as long as something lasts.
+    /// Writes on all nodes while the callback runs.
     ///
     /// # Panics
-    /// When a write is refused, or takes too long.
+    /// If a write is refused or takes too long.
     pub(crate) fn write_during(fleet: &Fleet, deed: impl FnOnce()) -> Self {
         let is_over = AtomicBool::new(false);
         let mut all = Self::default();
@@ -74,10 +74,10 @@ impl Writers {
         one
     }
 
-    /// Checks that each node holds all that was acknowledged.
+    /// Asserts that every node has all acknowledged writes.
     ///
     /// # Panics
-    /// When one does not.
+    /// If a node lacks one.
     #[track_caller]
     pub(crate) fn are_all_on(&self, fleet: &Fleet) {
         for agent in fleet.iter() {
@@ -95,7 +95,7 @@ impl fmt::Display for Writers {
     }
 }
 
-/// Ends what goes on in other threads, also where a check fails meanwhile.
+/// Sets a stop flag on drop, so that background threads also end if an assertion fails.
 pub(crate) struct Over<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for Over<'_> {
@@ -104,7 +104,7 @@ impl Drop for Over<'_> {
     }
 }
 
-/// The documents below a path, with their fields.
+/// Returns the fields of each document below `path`.
 #[track_caller]
 pub(crate) fn documents_below(agent: &Agent, path: &str) -> BTreeMap<String, Value> {
     let found = agent.client().get(&format!("settings?prefix={path}/")).expect("it lists them");
