@@ -48,8 +48,8 @@ fn run(line: CommandLine) -> Exit {
         ),
     ) = (&line.through, &line.command)
     {
-        let error = ApiError::new(ErrorCode::BadRequest, "this command asks no agent");
-        return console.end_of(Err(error.hint("leave --node out; it then is about this host")));
+        let error = ApiError::new(ErrorCode::BadRequest, "this command does not use an agent");
+        return console.end_of(Err(error.hint("leave out --node; the command applies to this host")));
     }
     match line.command {
         None => cli::show_way_in(&mut console),
@@ -227,7 +227,7 @@ fn settings(config: &Config) -> Vec<Setting> {
 fn misconfigured(error: ConfigError) -> ApiError {
     let code = if error.is_final() { ErrorCode::BadRequest } else { ErrorCode::Failed };
     ApiError::new(code, error.to_string())
-        .hint("`peerage config show` tells what is in force and where it comes from")
+        .hint("`peerage config show` shows the effective values and their sources")
 }
 
 /// Converts an error, with its chain of causes on one line. An error that a restart cannot fix gets

@@ -327,7 +327,7 @@ impl Agent {
     /// Creates a cluster.
     #[track_caller]
     pub fn create(&self, datacenter: &str) {
-        self.client().post("create", &json!({ "name": datacenter })).expect("it founds");
+        self.client().post("create", &json!({ "name": datacenter })).expect("the cluster is created");
     }
 
     /// Creates Join Information with these options, and returns the token.
@@ -345,7 +345,7 @@ impl Agent {
     /// Returns the agent's status.
     #[track_caller]
     pub fn status(&self) -> Value {
-        self.client().get("status").expect("it tells its status")
+        self.client().get("status").expect("the status request succeeds")
     }
 
     /// Returns the agent's member list.

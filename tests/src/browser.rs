@@ -153,7 +153,7 @@ impl Browser {
             let port = line.split_once("successfully on port ")?.1;
             port.trim_end_matches('.').parse::<u16>().ok()
         });
-        let port = port.expect("the driver tells its port");
+        let port = port.expect("the driver prints its port");
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).enable_all().build().expect("a runtime starts");
         let mut arguments = vec![

@@ -60,7 +60,7 @@ impl Hostile {
         let (status, members) = (agent.status(), agent.members());
         let id = status["datacenter"]["id"].as_str().map(str::parse);
         let datacenter = id.expect("it is a member").expect("the id reads");
-        let boot = status["boot"].as_u64().expect("it tells its boot");
+        let boot = status["boot"].as_u64().expect("the status has a boot counter");
         let at = SocketAddr::from((Ipv4Addr::LOCALHOST, agent.port().expect("it runs")));
         agent.kill();
         let key = key(&fs::read_to_string(agent.data().join("node.key")).expect("it has a key"));
@@ -191,7 +191,7 @@ impl Hostile {
             let set = [("x".parse().expect("a field"), 1.into())].into();
             let edit = Edit { set, ..Edit::default() };
             let written = replica.write(&path, edit, actor.clone(), 1, now);
-            let (written, outputs) = written.expect("there is room");
+            let (written, outputs) = written.expect("the quota is not exceeded");
             replica.committed(&outputs.commit);
             written.change.expect("it says something new")
         };

@@ -38,7 +38,7 @@ pub fn secure(agent: &Agent, from: Ipv4Addr) -> io::Result<Secure> {
 /// # Panics
 /// If the agent does not serve the web UI.
 pub fn secure_with(agent: &Agent, from: Ipv4Addr, protocol: &[u8]) -> io::Result<Secure> {
-    let port = agent.status()["web"]["port"].as_u64().expect("the agent serves its pages");
+    let port = agent.status()["web"]["port"].as_u64().expect("the agent serves the web UI");
     let to = SocketAddr::from((Ipv4Addr::LOCALHOST, port as u16));
     let socket = socket(AddressFamily::INET, SocketType::STREAM, None)?;
     bind(&socket, &SocketAddr::from((from, 0)))?;

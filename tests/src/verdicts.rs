@@ -57,7 +57,7 @@ impl Verdicts {
             let mut events = agent
                 .client()
                 .events("events?follow=false", last.as_deref())
-                .unwrap_or_else(|why| panic!("{} does not tell: {why}", agent.name()));
+                .unwrap_or_else(|why| panic!("{} does not stream its events: {why}", agent.name()));
             while let Some(event) = events.next(TELLS) {
                 let is_whole = last.is_none() || event.data["missed"].is_null();
                 assert!(is_whole, "{} has forgotten some: {}", agent.name(), event.data);

@@ -12,7 +12,7 @@ pub struct AgentArgs {
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// The directory for the agent's key and data [default: /var/lib/peerage]
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// The UDP address for cluster traffic [default: [::]:4747]
     #[arg(long, value_name = "ADDRESS:PORT")]

@@ -7,8 +7,8 @@ use peerage_api::{ApiError, ErrorCode};
 use tokio::net::UnixStream;
 
 /// The hint for an agent that hangs.
-pub(super) const HANGING_HINT: &str = "it may be stopped (`kill -CONT`), or wait for its disk; its unit starts \
-     it anew after a minute, `systemctl restart peerage` at once";
+pub(super) const HANGING_HINT: &str = "it may be stopped (`kill -CONT`) or waiting for its disk; its unit restarts it after a \
+     minute, `systemctl restart peerage` does so at once";
 
 /// The agent process at the other end of the socket.
 #[derive(Debug, Clone, Copy)]
@@ -33,10 +33,11 @@ impl Answerer {
             format!("the agent{pid} does not answer: nothing came from it for {seconds} s");
         let hint = match (self.pid, self.writes) {
             (None, false) => HANGING_HINT.to_owned(),
-            (Some(pid), false) => format!("`ps -o stat,wchan -p {pid}` tells why: {HANGING_HINT}"),
+            (Some(pid), false) => format!("`ps -o stat,wchan -p {pid}` shows why: {HANGING_HINT}"),
             (_, true) => {
                 format!(
-                    "what was asked for may be done all the same: look before you ask again; {HANGING_HINT}"
+                    "the request may have been applied anyway: check before you retry; \
+                     {HANGING_HINT}"
                 )
             }
         };
@@ -46,6 +47,6 @@ impl Answerer {
 
 /// Returns the error for a response that cannot be parsed.
 pub(super) fn not_understood(error: &serde_json::Error) -> ApiError {
-    ApiError::new(ErrorCode::Failed, format!("the agent's answer is not understood: {error}"))
-        .hint("is it of another version? `peerage status` and `peerage --version` tell")
+    ApiError::new(ErrorCode::Failed, format!("cannot parse the agent's response: {error}"))
+        .hint("the versions may differ: compare `peerage status` and `peerage --version`")
 }

@@ -50,12 +50,12 @@ pub(super) async fn run(command: TokenCommand, client: &Client, console: &mut Co
             let about = &made.about;
             let until = match &about.expires {
                 Some(expires) => format!("until {expires}"),
-                None => "without an end".to_owned(),
+                None => "without expiry".to_owned(),
             };
             console.say(format_args!(
-                "\nIt may do what {} may, as far as its scopes go ({}), {until}. It is not shown again.\n\
-                 Programs send it over HTTPS: curl -H 'Authorization: Bearer TOKEN' ...; the page /api of \
-                 any node shows what they can ask.",
+                "\nThe token has the permissions of {}, limited to its scopes ({}), {until}. It is \
+                 not shown again.\nPrograms send it over HTTPS: curl -H 'Authorization: Bearer \
+                 TOKEN' ...; the page /api of any node documents the API.",
                 about.user,
                 about.scopes.join(", ")
             ));
@@ -67,7 +67,7 @@ pub(super) async fn run(command: TokenCommand, client: &Client, console: &mut Co
                 return console.json(&tokens);
             }
             if tokens.is_empty() {
-                console.say("no tokens: `peerage token create NAME --user USER` makes one");
+                console.say("no tokens: `peerage token create NAME --user USER` creates one");
                 return Ok(());
             }
             let mut table = Table::new(&["NAME", "USER", "SCOPES", "EXPIRES", "USED"]);

@@ -57,7 +57,7 @@ pub(super) async fn backup(args: BackupArgs, client: &Client, console: &mut Cons
     drop(to);
     partial.as_file().sync_all().map_err(|error| unwritten(&error))?;
     let contents = (client.backups()?.look)(partial.path()).map_err(|error| ApiError {
-        message: format!("what the agent sent does not read back: {}", error.message),
+        message: format!("the backup from the agent failed verification: {}", error.message),
         ..error
     })?;
     let kept = match force {
@@ -73,9 +73,9 @@ pub(super) async fn backup(args: BackupArgs, client: &Client, console: &mut Cons
         return console.json(&contents);
     }
     console.table(&shown(&contents))?;
-    console.say(format_args!("written to {}, and read back", file.display()));
+    console.say(format_args!("written to {} and verified", file.display()));
     if contents.identity {
-        console.say("it holds the private keys of this node: keep it as safe as a password");
+        console.say("it contains the private keys of this node: keep it as safe as a password");
     }
     Ok(())
 }
@@ -89,11 +89,11 @@ fn check_place(file: &Path, force: bool) -> Result<(), ApiError> {
     let shown = file.display();
     match fs::metadata(file) {
         Ok(found) if !found.is_file() => {
-            let message = format!("{shown} is there, and is no plain file");
+            let message = format!("{shown} exists and is not a regular file");
             Err(ApiError::new(ErrorCode::Refused, message).hint("give the name of a file"))
         }
         Ok(_) if !force => {
-            let message = format!("{shown} exists already");
+            let message = format!("{shown} already exists");
             Err(ApiError::new(ErrorCode::Refused, message)
                 .hint("give another name, or --force to replace it"))
         }
@@ -109,15 +109,15 @@ pub(super) fn shown(contents: &BackupContents) -> Table {
     };
     let mut table = Table::default();
     let id = |name: &str, id: &str| format!("{name} ({})", short(id));
-    table.row(["Data Center", &id(&contents.datacenter, &contents.datacenter_id)]);
+    table.row(["Cluster", &id(&contents.datacenter, &contents.datacenter_id)]);
     let made = contents.made.as_ref().map(|made| format!(", at {made}")).unwrap_or_default();
-    table.row(["Made by", &(id(&contents.node, &contents.node_id) + &made)]);
+    table.row(["Created by", &(id(&contents.node, &contents.node_id) + &made)]);
     table.row(["Members", &names(&contents.members)]);
     table.row(["Users", &names(&contents.users)]);
     let documents = count(contents.documents, "document");
     let changes = count(contents.changes, "change");
     table.row(["Settings", &format!("{documents}, {changes}, {}", size(contents.bytes))]);
-    table.row(["Private keys", if contents.identity { "those of its node" } else { "none" }]);
+    table.row(["Private keys", if contents.identity { "included" } else { "none" }]);
     if let Some(damage) = &contents.damage {
         table.row(["Damaged", damage]);
     }

@@ -67,7 +67,7 @@ impl Client {
 
     /// Returns the backup reader, or an error if none was set.
     pub(super) fn backups(&self) -> Result<Backups, ApiError> {
-        let none = || ApiError::new(ErrorCode::Internal, "this program reads no backups");
+        let none = || ApiError::new(ErrorCode::Internal, "this program cannot read backups");
         self.backups.ok_or_else(none)
     }
 
@@ -177,8 +177,8 @@ impl Client {
                     if Instant::now() >= deadline {
                         let socket = self.socket.display();
                         let message = format!(
-                            "the agent does not answer: so many wait on the socket {socket} that \
-                             no more are taken in"
+                            "the agent does not answer: the accept queue of the socket {socket} is \
+                             full"
                         );
                         return Err(
                             ApiError::new(ErrorCode::Unreachable, message).hint(HANGING_HINT)
@@ -193,9 +193,9 @@ impl Client {
 
     fn broken(&self, error: &hyper::Error) -> ApiError {
         let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-        let message = format!("the agent hung up before it answered ({error}{cause})");
+        let message = format!("the agent closed the connection before responding ({error}{cause})");
         ApiError::new(ErrorCode::Unreachable, message)
-            .hint("it may be stopping, or have as many connections as it takes: try again")
+            .hint("it may be shutting down or at its connection limit: try again")
     }
 }
 
@@ -216,7 +216,7 @@ where
 {
     let frame = timeout(PAUSE_MAX, body.frame()).await.map_err(|_| agent.hangs(PAUSE_MAX))?;
     let broke_off = |error: B::Error| {
-        ApiError::new(ErrorCode::Unreachable, format!("the agent's answer broke off: {error}"))
+        ApiError::new(ErrorCode::Unreachable, format!("the agent's response was cut off: {error}"))
     };
     let frame = frame.transpose().map_err(broke_off)?;
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
@@ -224,7 +224,7 @@ where
 
 /// Returns the error for an operation that cannot be encoded as a request.
 fn unfit(error: &dyn std::fmt::Display) -> ApiError {
-    ApiError::new(ErrorCode::BadRequest, format!("this cannot be asked: {error}"))
+    ApiError::new(ErrorCode::BadRequest, format!("cannot build the request: {error}"))
 }
 
 /// Builds the HTTP request with these fields, addressed to `node` or else to the agent itself.
@@ -340,7 +340,7 @@ mod tests {
         };
         let error = client.call(&wait).await.unwrap_err();
         assert_eq!(began.elapsed().as_secs(), 7260, "a wait is waited for");
-        assert!(error.hint.unwrap().contains("look before you ask again"));
+        assert!(error.hint.unwrap().contains("check before you retry"));
 
         let error = client.follow(&FollowEvents::default()).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::Unreachable);

@@ -155,7 +155,7 @@ fn fields_of_document() -> BTreeSet<(String, String)> {
     let mut known: BTreeSet<_> =
         known.map(|field| (field.name.clone(), field.about.clone())).collect();
     if !section.types.is_empty() {
-        known.insert(("type".to_owned(), "What it is".to_owned()));
+        known.insert(("type".to_owned(), "The document's type".to_owned()));
     }
     known
 }

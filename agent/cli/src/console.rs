@@ -98,19 +98,19 @@ impl Console {
             true => serde_json::to_string_pretty(data),
             false => serde_json::to_string(data),
         };
-        self.line(&text.expect("what the api answers are maps with text keys"))
+        self.line(&text.expect("API responses are maps with string keys"))
     }
 
     /// Prints data as indented JSON even if stdout is not a terminal, for output that is stored and
     /// diffed.
     pub(super) fn json_text(&mut self, data: &impl Serialize) -> Result<(), Stop> {
         let text = serde_json::to_string_pretty(data);
-        self.line(&text.expect("what the api answers are maps with text keys"))
+        self.line(&text.expect("API responses are maps with string keys"))
     }
 
     /// Prints one item of a stream as JSON on one line, even on a terminal.
     pub(super) fn json_line(&mut self, data: &impl Serialize) -> Result<(), Stop> {
-        self.line(&serde_json::to_string(data).expect("what the api tells are maps with text keys"))
+        self.line(&serde_json::to_string(data).expect("API stream items are maps with string keys"))
     }
 
     /// Prints a table.
@@ -152,7 +152,7 @@ impl Console {
         if let Some((wide, high)) = size.filter(|(wide, high)| *wide < columns || *high < rows) {
             self.warn(format_args!(
                 "the QR code is {columns} columns wide and {rows} lines high, and this terminal \
-                 {wide} and {high}: make it larger, or its letters smaller"
+                 {wide} and {high}: make it larger, or its font smaller"
             ));
         }
     }
@@ -172,7 +172,7 @@ impl Console {
         if let Some(hint) = &loss.hint {
             writeln!(self.err, "  {}", printable(hint))?;
         }
-        write!(self.err, "To go on all the same, type {name}: ")?;
+        write!(self.err, "To continue anyway, type {name}: ")?;
         self.err.flush()?;
         Ok(self.read_line()?.is_some_and(|answer| answer.trim() == name))
     }
@@ -273,7 +273,7 @@ impl Console {
         // If stderr is closed too, only the exit code reports the error.
         let _ = match (self.json, &error.hint) {
             (true, _) => {
-                let text = serde_json::to_string(&error).expect("an error is three texts");
+                let text = serde_json::to_string(&error).expect("an error is three strings");
                 writeln!(self.err, "{text}")
             }
             (false, None) => writeln!(self.err, "peerage: {}", printable(&error.message)),

@@ -23,7 +23,7 @@ pub(super) async fn create(args: CreateArgs, client: &Client, console: &mut Cons
         return console.json(&created);
     }
     let (datacenter, node) = (&created.datacenter.name, &created.node.name);
-    console.say(format_args!("founded {datacenter}, with {node} as its first node"));
+    console.say(format_args!("created the cluster {datacenter}, with {node} as its first node"));
     console.say(match request.private {
         true => {
             "users other than root and the group peerage see only the state of the nodes, such as \
@@ -31,9 +31,9 @@ pub(super) async fn create(args: CreateArgs, client: &Client, console: &mut Cons
         }
         false => {
             "every user of its hosts can read all settings, users and sessions, but no secrets; \
-             `peerage grant remove default:others` ends that"
+             `peerage grant remove default:others` prevents that"
         }
     });
-    console.say("the next node: run `peerage invite` here, and paste what it prints there");
+    console.say("to add a node: run `peerage invite` here, and paste its output on the new node");
     Ok(())
 }

@@ -45,7 +45,7 @@ impl GapArgs {
         if !stops {
             return Ok(());
         }
-        let hint = "read the state anew, then follow again; --on-gap continue goes on all the same";
+        let hint = "read the current state, then follow again; --on-gap continue ignores gaps";
         Err(ApiError::new(ErrorCode::Failed, message).hint(hint).into())
     }
 }

@@ -68,8 +68,8 @@ pub(super) async fn run(command: GrantCommand, client: &Client, console: &mut Co
         GrantCommand::List => list(client, console).await,
         GrantCommand::Remove { id, lasts } => {
             let before = match lasts {
-                Some(lasts) => format!("does not count for {lasts}: "),
-                None => "ended: ".to_owned(),
+                Some(lasts) => format!("suspended for {lasts}: "),
+                None => "removed: ".to_owned(),
             };
             told(&client.call(&RemoveGrant { id, try_for: lasts }).await?, &before, console)
         }
@@ -88,8 +88,8 @@ fn tell_of_default(grant: &Grant, console: &mut Console) {
     let is_as_much = grant.role == role && grant.until.is_none() && grant.propagate;
     if grant.path == "/" && !grant.forbid && !is_as_much {
         console.say(format_args!(
-            "what {whom} had by default holds no more; if they are to keep it:\n  peerage grant add --to \
-             {} --role {role} --path /",
+            "the default permissions of {whom} no longer apply; to keep them:\n  peerage grant add \
+             --to {} --role {role} --path /",
             grant.to
         ));
     }
@@ -100,7 +100,7 @@ async fn list(client: &Client, console: &mut Console) -> Outcome {
     if console.wants_json() {
         return console.json(&grants);
     }
-    let mut table = Table::new(&["ID", "TO", "ROLE", "PATH", "UNTIL", "BY", "REASON"]);
+    let mut table = Table::new(&["ID", "TO", "ROLE", "PATH", "EXPIRES", "BY", "REASON"]);
     for grant in &grants {
         table.row([
             id(grant),
@@ -122,8 +122,8 @@ fn id(grant: &Grant) -> &str {
 
 fn role(grant: &Grant) -> String {
     let ended = match (&grant.rests_until, grant.expired) {
-        (Some(until), _) => format!(" (not until {until})"),
-        (None, true) => " (over)".to_owned(),
+        (Some(until), _) => format!(" (suspended until {until})"),
+        (None, true) => " (expired)".to_owned(),
         (None, false) => String::new(),
     };
     format!("{}{}{ended}", if grant.forbid { "not " } else { "" }, grant.role)

@@ -74,8 +74,8 @@ pub(super) async fn run(command: GroupCommand, client: &Client, console: &mut Co
 
 /// Returns the error for a `set` command without any change.
 pub(super) fn nothing_to_change(what: &str) -> Outcome {
-    let message = "it is not said what to change";
-    let hint = format!("`peerage {what} set --help` tells what can be changed");
+    let message = "no change was specified";
+    let hint = format!("`peerage {what} set --help` shows what can be changed");
     Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into())
 }
 
@@ -173,7 +173,7 @@ pub(super) async fn run_role(
             if console.wants_json() {
                 return console.json(&roles);
             }
-            let mut table = Table::new(&["NAME", "COMMENT", "RIGHTS"]);
+            let mut table = Table::new(&["NAME", "COMMENT", "PRIVILEGES"]);
             for role in &roles {
                 let comment = role.comment.as_deref().unwrap_or("");
                 table.row([role.name.as_str(), comment, &role.rights.join(" ")]);

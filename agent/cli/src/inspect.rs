@@ -28,7 +28,7 @@ pub(super) async fn inspect(args: InspectArgs, client: &Client, console: &mut Co
 pub(super) fn table(inspection: &Inspection) -> Table {
     let datacenter = &inspection.datacenter;
     let mut table = Table::default();
-    table.row(["Data Center", &format!("{} ({})", datacenter.name, datacenter.id)]);
+    table.row(["Cluster", &format!("{} ({})", datacenter.name, datacenter.id)]);
     table.row(["Issuer", &inspection.issuer]);
     for (number, seed) in inspection.seeds.iter().enumerate() {
         let heading = if number == 0 { "Seeds" } else { "" };
@@ -37,12 +37,12 @@ pub(super) fn table(inspection: &Inspection) -> Table {
     table.row(["Expires", &inspection.expires]);
     let uses = inspection.uses.map_or("any number".to_owned(), |uses| uses.to_string());
     let strict =
-        if inspection.strict { ", and only while the node that made it answers" } else { "" };
+        if inspection.strict { ", and only while the issuing node is online" } else { "" };
     table.row(["Admits", &format!("{uses}{strict}")]);
     table.row(["Names", inspection.node_name.as_deref().unwrap_or("any")]);
-    table.row(["Secret", if inspection.secret { "inside" } else { "asked for at joining" }]);
+    table.row(["Secret", if inspection.secret { "inside" } else { "a separate password" }]);
     let usable = match (&inspection.message, inspection.valid) {
-        (None, true) => "yes, as far as can be told from here",
+        (None, true) => "yes, as far as this node can check",
         (None, false) => "no",
         (Some(message), _) => message,
     };

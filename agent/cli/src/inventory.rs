@@ -27,7 +27,7 @@ pub(super) async fn inventory(
     console: &mut Console,
 ) -> Outcome {
     let target = members::target(&args.target)?;
-    let members = console.attend("asking the agent", client.call(&ListMembers {})).await?;
+    let members = console.attend("querying the agent", client.call(&ListMembers {})).await?;
     let belongs =
         |member: &&Member| !matches!(member.state, MemberState::Left | MemberState::Removed);
     let members: Vec<&Member> =

@@ -56,7 +56,7 @@ pub(super) async fn invite(args: InviteArgs, client: &Client, console: &mut Cons
     match args.command {
         None => create(request, args.qr, client, console).await,
         Some(_) if request != CreateInvite::default() || args.qr => {
-            let message = "the options of `peerage invite` make a new invitation";
+            let message = "the options of `peerage invite` only apply to a new invitation";
             let hint = "use `peerage invite list` and `peerage invite revoke ID` without them";
             Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into())
         }
@@ -71,7 +71,7 @@ async fn create(
     client: &Client,
     console: &mut Console,
 ) -> Outcome {
-    let invite = console.attend("asking the agent", client.call(&request)).await?;
+    let invite = console.attend("querying the agent", client.call(&request)).await?;
     invite.warnings.iter().for_each(|warning| console.warn(warning));
     let picture = qr.then(|| Picture::of(&invite.token));
     if console.wants_json() {

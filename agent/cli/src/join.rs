@@ -69,11 +69,11 @@ pub(super) async fn join(args: JoinArgs, client: &Client, console: &mut Console)
     }
     let (datacenter, node, seed) = (&joined.datacenter.name, &joined.node.name, &joined.seed);
     if joined.already {
-        console.say(format_args!("{node} is a member of {datacenter} already, and met {seed}"));
+        console.say(format_args!("{node} is already a member of {datacenter}, and reconnected to {seed}"));
         return Ok(());
     }
     let members = count(joined.members.into(), "node");
-    console.say(format_args!("{node} joined {datacenter} by {seed}; it has {members} now"));
+    console.say(format_args!("{node} joined {datacenter} through {seed}; the cluster now has {members}"));
     Ok(())
 }
 
@@ -94,7 +94,7 @@ fn told(checked: &JoinChecks, console: &mut Console) -> Outcome {
     let Some(failing) = failing else {
         if !console.wants_json() {
             let seed = checked.seed.as_deref().unwrap_or("a seed");
-            console.say(format_args!("{seed} would let this node in; nothing has changed"));
+            console.say(format_args!("{seed} would admit this node; nothing has changed"));
         }
         return Ok(());
     };
@@ -112,7 +112,7 @@ fn password(console: &mut Console) -> Result<String, Stop> {
     }
     let password = password.map(|password| password.trim().to_owned());
     password.filter(|password| !password.is_empty()).ok_or_else(|| {
-        ApiError::new(ErrorCode::BadRequest, "this Join Information is without its secret")
+        ApiError::new(ErrorCode::BadRequest, "this Join Information requires a password")
             .hint("give the password that `peerage invite` printed, on a line of stdin")
             .into()
     })

@@ -27,7 +27,7 @@ pub(super) async fn leave(args: LeaveArgs, client: &Client, console: &mut Consol
     let datacenter = status.as_ref().and_then(|status| status.datacenter.as_ref());
     if let (Some(status), Some(Named { name, id }), false) = (&status, datacenter, args.yes) {
         let mut about = Table::default();
-        about.row(["Data Center", &format!("{name} ({})", short(id))]);
+        about.row(["Cluster", &format!("{name} ({})", short(id))]);
         about.row(["Node", &format!("{} ({})", status.node.name, short(&status.node.id))]);
         if !console.confirm(&about, "Leave?")? {
             return Err(said_no());
@@ -48,7 +48,7 @@ pub(super) async fn leave(args: LeaveArgs, client: &Client, console: &mut Consol
     }
     console.say(format_args!("left {}; this node is standalone now", departure.datacenter.name));
     if !departure.told.is_empty() {
-        console.say(format_args!("told: {}", departure.told.join(", ")));
+        console.say(format_args!("notified: {}", departure.told.join(", ")));
     }
     if let Some(notice) = &departure.notice {
         console.say(&notice.message);
@@ -56,7 +56,7 @@ pub(super) async fn leave(args: LeaveArgs, client: &Client, console: &mut Consol
             console.say(format_args!("  {hint}"));
         }
     }
-    console.say(format_args!("what it had is kept in {}", departure.backup));
+    console.say(format_args!("its old data is archived in {}", departure.backup));
     Ok(())
 }
 

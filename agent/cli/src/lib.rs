@@ -66,20 +66,18 @@ pub use reset::reset_stopped;
 pub use restore::{RestoreArgs, confirm_return, show_return};
 
 /// The three quick-start lines at the top of the help.
-const WAY_IN: &str = "  \
-  peerage create NAME     on one host: found a Data Center
-  peerage invite          there, or on any host that joined: print what to paste
-  peerage join            on each further host: join, with what was printed";
+const WAY_IN: &str = "  peerage create NAME     on one host: create a cluster
+  peerage invite          there, or on any host that joined: print the Join Information
+  peerage join            on each other host: join with the Join Information";
 
 /// Display order that places global options after a command's own.
 const LAST: usize = 1000;
 
-const ABOUT: &str = "peerage makes a fleet of Linux hosts one Data Center, without a master.";
+const ABOUT: &str = "peerage joins Linux hosts into one cluster, without a master.";
 
-const AFTER_HELP: &str = "\
-Exit codes: 0 done; 1 failed; 2 usage; 3 not found; 4 refused; 5 the agent cannot be reached;
+const AFTER_HELP: &str = "Exit codes: 0 done; 1 failed; 2 usage; 3 not found; 4 refused; 5 the agent cannot be reached;
 6 done here, but --wait was not reached in time.
-To see it work on this host alone: peerage demo";
+To try it on this host alone: peerage demo";
 
 /// The parsed command line.
 #[derive(Debug, Parser)]
@@ -306,7 +304,7 @@ pub async fn run(
         | Command::Demo(_)
         | Command::Config(_)
         | Command::Guide(_) => {
-            Err(ApiError::new(ErrorCode::Internal, "this command asks no agent").into())
+            Err(ApiError::new(ErrorCode::Internal, "this command does not use an agent").into())
         }
     };
     console.end(outcome)
@@ -314,7 +312,7 @@ pub async fn run(
 
 /// Prints the quick-start text.
 pub fn show_way_in(console: &mut Console) -> Exit {
-    let shown = console.line(&format!("{ABOUT}\n\n{WAY_IN}\n\npeerage --help tells the rest."));
+    let shown = console.line(&format!("{ABOUT}\n\n{WAY_IN}\n\nSee peerage --help for all commands."));
     console.end(shown)
 }
 

@@ -42,7 +42,7 @@ enum LinksCommand {
 }
 
 pub(super) async fn links(args: LinksArgs, client: &Client, console: &mut Console) -> Outcome {
-    let waiting = "asking the agent";
+    let waiting = "querying the agent";
     let links = match (args.command, args.node) {
         (None, None) => console.attend(waiting, client.call(&GetLinks {})).await?,
         (None, Some(node)) => {
@@ -74,11 +74,11 @@ fn show(links: &Links, console: &mut Console) -> Outcome {
     }
     if let Some(until) = &links.tried_until {
         console
-            .say(format_args!("tried until {until}, unless `peerage links confirm` comes first"));
+            .say(format_args!("on trial until {until}, unless you run `peerage links confirm`"));
     }
     if let Some(overruled) = &links.overruled {
         console.say(format_args!(
-            "set at run time; what {overruled} says does not count until `peerage links auto`"
+            "set at run time; this overrides {overruled} until `peerage links auto`"
         ));
     }
     Ok(())

@@ -27,9 +27,9 @@ pub(super) async fn meet(args: MeetArgs, client: &Client, console: &mut Console)
         return console.json(&met);
     }
     let names: Vec<_> = met.met.iter().map(|member| member.name.as_str()).collect();
-    console.say(format_args!("met {} of {}", names.join(", "), met.datacenter.name));
+    console.say(format_args!("reconnected to {} of {}", names.join(", "), met.datacenter.name));
     for missed in &met.missed {
-        console.say(format_args!("not met: {}", missed.message));
+        console.say(format_args!("not reached: {}", missed.message));
     }
     Ok(())
 }

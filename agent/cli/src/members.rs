@@ -74,7 +74,7 @@ pub(super) async fn members(args: MembersArgs, client: &Client, console: &mut Co
         None => {}
     }
     let target = target(&args.target)?;
-    let mut members = console.attend("asking the agent", client.call(&ListMembers {})).await?;
+    let mut members = console.attend("querying the agent", client.call(&ListMembers {})).await?;
     let is_standalone = members.is_empty();
     members.retain(|member| target.picks(member));
     if args.watch {
@@ -96,7 +96,7 @@ pub(super) fn target(words: &[String]) -> Result<Target, ApiError> {
     let text = words.join(" ");
     match Target::of_nodes(&text) {
         Ok(target) if words.is_empty() || target.is_explicit() => Ok(target),
-        Ok(_) => Err(format!("{text:?} is no target such as tag:rack1 or name:pve-*")),
+        Ok(_) => Err(format!("{text:?} is not a target such as tag:rack1 or name:pve-*")),
         Err(why) => Err(why),
     }
     .map_err(|why| ApiError::new(ErrorCode::BadRequest, why))
@@ -310,7 +310,7 @@ pub(super) async fn remove(args: RemoveArgs, client: &Client, console: &mut Cons
     let known = exposed.iter().filter(|one| one.known_to.contains(&removed.name)).count();
     if known > 0 {
         console.say(format_args!(
-            "{} knows {}: `peerage settings secrets` lists what to set anew",
+            "{} knows {}: `peerage settings secrets` lists what to rotate",
             removed.name,
             count(known as u64, "secret")
         ));
@@ -324,7 +324,7 @@ fn tell_removed(removed: &Removed, console: &mut Console) -> Outcome {
     }
     console.say(format_args!("{} is {}", removed.name, removed.state));
     if !removed.told.is_empty() {
-        console.say(format_args!("told: {}", removed.told.join(", ")));
+        console.say(format_args!("notified: {}", removed.told.join(", ")));
     }
     Ok(())
 }
@@ -347,7 +347,7 @@ async fn confirm_removal(node: &str, client: &Client, console: &mut Console) -> 
     about.row(["State", member.state.word()]);
     let places: Vec<_> = member.addresses.iter().chain(&member.seen_at).cloned().collect();
     about.row(["Addresses", &places.join(" ")]);
-    if console.confirm(&about, "It is there. Remove it for good?")? {
+    if console.confirm(&about, "The node is online. Remove it permanently?")? {
         return Ok(());
     }
     Err(ApiError::new(ErrorCode::Refused, "nothing was changed: you said no").into())

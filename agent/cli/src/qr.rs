@@ -29,7 +29,7 @@ impl Picture {
     pub(super) fn of(text: &str) -> Result<Self, ApiError> {
         let code = QrCode::with_error_correction_level(text, EcLevel::L);
         let code = code.map_err(|error| {
-            let message = format!("{} characters make no QR code: {error}", text.len());
+            let message = format!("cannot encode {} characters as a QR code: {error}", text.len());
             ApiError::new(ErrorCode::Failed, message)
         })?;
         Ok(Self { code })

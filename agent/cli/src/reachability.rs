@@ -30,7 +30,7 @@ pub(super) async fn reachability(
     console: &mut Console,
 ) -> Outcome {
     let request = ListReach { after: args.after, limit: Some(args.limit), measure: args.measure };
-    let rows = console.attend("asking the nodes", client.call(&request)).await?;
+    let rows = console.attend("querying the nodes", client.call(&request)).await?;
     if console.wants_json() {
         return console.json(&rows);
     }

@@ -15,8 +15,8 @@ const START: &str = "start it with `systemctl start peerage` or `peerage agent`;
                      another socket, name it with --socket or PEERAGE_SOCKET";
 
 /// The hint if the path cannot be an agent's socket.
-const NAME_ANOTHER: &str = "name the agent's socket with --socket or PEERAGE_SOCKET; \
-                            `peerage config show` tells where this host's configuration has it";
+const NAME_ANOTHER: &str = "name the agent's socket with --socket or PEERAGE_SOCKET; `peerage config show` shows the \
+     configured path";
 
 /// Why a client cannot connect to the agent.
 #[derive(Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub(super) fn unreachable(socket: &Path, error: &io::Error) -> ApiError {
         ),
         Obstacle::NoFolder(folder) => (
             format!(
-                "no agent runs here: there is no folder {} for the socket {path}",
+                "no agent runs here: there is no directory {} for the socket {path}",
                 folder.display()
             ),
             START.to_owned(),
@@ -68,14 +68,15 @@ pub(super) fn unreachable(socket: &Path, error: &io::Error) -> ApiError {
         }
         Obstacle::Stale => (
             format!(
-                "no agent runs here: an earlier one left the socket {path} behind, and nobody \
-                 answers on it"
+                "no agent runs here: an earlier one left the socket {path} behind, and nothing \
+                 listens on it"
             ),
             START.to_owned(),
         ),
         Obstacle::Closed(folder) => (
             format!(
-                "you ({}) may not enter the folder {}, which is on the way to the agent's socket {path}",
+                "you ({}) may not enter the directory {}, which is on the path to the agent's \
+                 socket {path}",
                 me(),
                 folder.display()
             ),
@@ -83,17 +84,17 @@ pub(super) fn unreachable(socket: &Path, error: &io::Error) -> ApiError {
         ),
         Obstacle::NotAllowed => (
             format!(
-                "you ({}) may not speak to the agent: the socket {path} is closed to you",
+                "you ({}) may not connect to the agent: no permission for the socket {path}",
                 me()
             ),
             way_in(socket, 0o020),
         ),
         Obstacle::NotAFolder(found) => (
-            format!("{path} cannot be a socket: {} is no folder", found.display()),
+            format!("{path} cannot be a socket: {} is not a directory", found.display()),
             NAME_ANOTHER.to_owned(),
         ),
         Obstacle::LinkToNowhere => (
-            format!("no agent can be reached on {path}: it is a link that leads nowhere"),
+            format!("no agent can be reached on {path}: it is a broken symbolic link"),
             NAME_ANOTHER.to_owned(),
         ),
         Obstacle::NotASocket(what) => (
@@ -101,7 +102,7 @@ pub(super) fn unreachable(socket: &Path, error: &io::Error) -> ApiError {
             NAME_ANOTHER.to_owned(),
         ),
         Obstacle::Full => {
-            (format!("the agent on {path} has as many callers as it takes"), "try again".to_owned())
+            (format!("the agent on {path} is at its connection limit"), "try again".to_owned())
         }
         Obstacle::Other(cause) => {
             (format!("the agent cannot be reached on the socket {path}: {cause}"), START.to_owned())
@@ -123,7 +124,7 @@ fn obstacle(socket: &Path, error: &io::Error) -> Obstacle {
         return obstacle;
     }
     match fs::metadata(socket) {
-        Ok(found) if found.is_dir() => Obstacle::NotASocket("a folder"),
+        Ok(found) if found.is_dir() => Obstacle::NotASocket("a directory"),
         Ok(found) if !found.file_type().is_socket() => Obstacle::NotASocket("a file"),
         // A datagram socket, such as that of a log daemon.
         Ok(_) if said == Some(Errno::PROTOTYPE) => Obstacle::NotASocket("another kind of socket"),
@@ -214,7 +215,7 @@ mod tests {
         assert_eq!(found(&at("file/s")), Obstacle::NotAFolder(at("file")));
         assert_eq!(found(&at("folder/s")), Obstacle::NoSocket);
         assert_eq!(found(&at("link/s")), Obstacle::NoSocket);
-        assert_eq!(found(&at("folder")), Obstacle::NotASocket("a folder"));
+        assert_eq!(found(&at("folder")), Obstacle::NotASocket("a directory"));
         assert_eq!(found(&at("file")), Obstacle::NotASocket("a file"));
         assert_eq!(found(&at("log")), Obstacle::NotASocket("another kind of socket"));
         assert_eq!(found(&at("stale")), Obstacle::Stale);

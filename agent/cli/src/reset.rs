@@ -22,7 +22,7 @@ pub struct ResetArgs {
     #[arg(long, required = true)]
     identity: bool,
     /// The data directory of a stopped agent; root acts as the directory's owner
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Do not ask for confirmation
     #[arg(long, short)]
@@ -33,8 +33,7 @@ pub(super) async fn reset(args: ResetArgs, client: &Client, console: &mut Consol
     let status = client.call(&GetStatus {}).await.map_err(|error| match (error.code, &error.hint) {
         (ErrorCode::Unreachable, Some(first)) => {
             let hint = format!(
-                "{first}; of an agent that is stopped `peerage reset --identity --data-dir FOLDER` \
-                 resets the folder"
+                "{first}; for a stopped agent, use `peerage reset --identity --data-dir DIR`"
             );
             error.hint(hint)
         }
@@ -45,12 +44,12 @@ pub(super) async fn reset(args: ResetArgs, client: &Client, console: &mut Consol
     about.row(["State", &status.node.state]);
     confirm(&args, &about, console)?;
     let request = ResetIdentity { identity: args.identity };
-    let reset = console.attend("taking a new identity", client.call(&request)).await?;
-    let started = console.attend("starting anew", started(client, &reset.node.id)).await;
+    let reset = console.attend("resetting the identity", client.call(&request)).await?;
+    let started = console.attend("restarting", started(client, &reset.node.id)).await;
     show(&reset, console)?;
     if !started {
         let message = "the agent has its new identity, and does not answer yet";
-        return Err(ApiError::new(ErrorCode::Failed, message).hint("look at its journal").into());
+        return Err(ApiError::new(ErrorCode::Failed, message).hint("check its journal").into());
     }
     Ok(())
 }
@@ -64,7 +63,7 @@ pub fn reset_stopped(
 ) -> Exit {
     let mut outcome = || {
         let mut about = Table::default();
-        about.row(["Data folder", &folder.display().to_string()]);
+        about.row(["Data directory", &folder.display().to_string()]);
         confirm(args, &about, console)?;
         Ok(())
     };
@@ -74,7 +73,7 @@ pub fn reset_stopped(
 }
 
 fn confirm(args: &ResetArgs, about: &Table, console: &mut Console) -> Outcome {
-    if args.yes || !console.can_ask() || console.confirm(about, "Take a new identity?")? {
+    if args.yes || !console.can_ask() || console.confirm(about, "Reset the identity?")? {
         return Ok(());
     }
     Err(ApiError::new(ErrorCode::Refused, "nothing was changed: you said no").into())
@@ -84,14 +83,14 @@ fn show(reset: &IdentityReset, console: &mut Console) -> Outcome {
     if console.wants_json() {
         return console.json(reset);
     }
-    let (was, is) = (reset.was.as_deref().map_or("nobody any more", short), short(&reset.node.id));
+    let (was, is) = (reset.was.as_deref().map_or("unidentified", short), short(&reset.node.id));
     console.say(format_args!("this host was {was} and is {is} now; it can join as a new node"));
     if let Some(backup) = &reset.backup {
-        console.say(format_args!("what it had is kept in {backup}"));
+        console.say(format_args!("its old data is archived in {backup}"));
     }
     if let Some(old_key) = &reset.old_key {
         console.say(format_args!(
-            "its old key is kept in {old_key}; delete it where another host has the same"
+            "its old key is kept in {old_key}; delete it if another host has the same key"
         ));
     }
     Ok(())

@@ -28,7 +28,7 @@ pub struct RestoreArgs {
     #[arg(long, conflicts_with = "name")]
     pub identity: bool,
     /// With --identity, the agent's data directory [default: from the configuration file]
-    #[arg(long, value_name = "FOLDER", requires = "identity")]
+    #[arg(long, value_name = "DIR", requires = "identity")]
     pub data_dir: Option<PathBuf>,
     /// Do not ask for confirmation
     #[arg(long, short)]
@@ -41,7 +41,7 @@ pub(super) async fn restore(args: RestoreArgs, client: &Client, console: &mut Co
         return would(&args, &contents, console);
     }
     if !args.yes && console.can_ask() {
-        let question = "Found a new Data Center with these settings and users?";
+        let question = "Create a new cluster with these settings and users?";
         if !console.confirm(&shown(&contents), question)? {
             return Err(said_no().into());
         }
@@ -53,7 +53,7 @@ pub(super) async fn restore(args: RestoreArgs, client: &Client, console: &mut Co
     }
     let (datacenter, node) = (&restored.datacenter, &restored.node.name);
     console.say(format_args!(
-        "founded {} ({}), with {node} as its first node and {}",
+        "created the cluster {} ({}), with {node} as its first node and {}",
         datacenter.name,
         short(&datacenter.id),
         taken(&restored.backup)
@@ -63,10 +63,10 @@ pub(super) async fn restore(args: RestoreArgs, client: &Client, console: &mut Co
         console.say(format_args!("left out: {left}"));
     }
     console.say(format_args!(
-        "the old history is read by: peerage settings history PATH --in {}",
+        "to read the old history: peerage settings history PATH --in {}",
         restored.history
     ));
-    console.say("the next node: run `peerage invite` here, and paste what it prints there");
+    console.say("to add a node: run `peerage invite` here, and paste its output on the new node");
     Ok(())
 }
 
@@ -105,7 +105,7 @@ fn would(args: &RestoreArgs, contents: &BackupContents, console: &mut Console) -
         false => console.table(&shown(contents))?,
     }
     if let Some(damage) = &contents.damage {
-        let message = format!("a restore would refuse this backup, for it is damaged: {damage}");
+        let message = format!("a restore would refuse this backup, because it is damaged: {damage}");
         return Err(ApiError::new(ErrorCode::Refused, message)
             .hint(
                 "take another backup; `peerage settings list --in` reads what is left of this one",
@@ -118,13 +118,13 @@ fn would(args: &RestoreArgs, contents: &BackupContents, console: &mut Console) -
     if args.identity {
         console.say(match contents.identity {
             true => format!("this host would become {} again, with its keys", contents.node),
-            false => "it has no private keys, so no host can become its node by it".to_owned(),
+            false => "it has no private keys, so it cannot restore its node's identity".to_owned(),
         });
         return Ok(());
     }
     let name = args.name.as_ref().unwrap_or(&contents.datacenter);
     console.say(format_args!(
-        "a restore would found a new Data Center {name} on this host, with {}",
+        "a restore would create a new cluster {name} on this host, with {}",
         taken(contents)
     ));
     leaves(contents, console);
@@ -146,12 +146,12 @@ fn taken(contents: &BackupContents) -> String {
 /// Prints what a new cluster does not inherit from the backup.
 fn leaves(contents: &BackupContents, console: &mut Console) {
     let left = [
-        ("members, which can join anew", &contents.members),
+        ("members, which can join again", &contents.members),
         ("invitations", &contents.invitations),
-        ("tokens of programs", &contents.tokens),
+        ("API tokens", &contents.tokens),
     ];
     for (what, names) in left.into_iter().filter(|(_, names)| !names.is_empty()) {
-        console.say(format_args!("not taken over: {what}: {}", names.join(", ")));
+        console.say(format_args!("not restored: {what}: {}", names.join(", ")));
     }
 }
 
@@ -169,8 +169,8 @@ pub fn confirm_return(
     }
     let mut about = super::table::Table::default();
     about.row(["Backup", &args.file.display().to_string()]);
-    about.row(["Data folder", &folder.display().to_string()]);
-    match console.confirm(&about, "Make this host the backup's node again?") {
+    about.row(["Data directory", &folder.display().to_string()]);
+    match console.confirm(&about, "Restore this host as the backup's node?") {
         Ok(true) => Ok(()),
         Ok(false) => Err(console.end(Err(said_no().into()))),
         Err(stop) => Err(console.end(Err(stop))),
@@ -192,9 +192,9 @@ pub fn show_return(outcome: Result<BroughtBack, ApiError>, console: &mut Console
         ));
         if let Some(kept) = kept {
             let was = was.as_deref().map(|was| format!(", as {}", short(was))).unwrap_or_default();
-            console.say(format_args!("what it had before{was} is kept in {kept}"));
+            console.say(format_args!("its previous data{was} is archived in {kept}"));
         }
-        console.say("start its agent now; it gets from the other members what it missed");
+        console.say("start its agent now; it will catch up from the other members");
         Ok(())
     });
     console.end(shown)

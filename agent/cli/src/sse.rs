@@ -112,7 +112,7 @@ impl Reader {
         self.bytes.drain(..self.read);
         (self.read, self.searched) = (0, self.bytes.len());
         if self.bytes.len() + self.data.len() > ITEM_BYTES_MAX {
-            return Err(ApiError::new(ErrorCode::Failed, "the agent sent an item without an end"));
+            return Err(ApiError::new(ErrorCode::Failed, "the agent sent an oversized item"));
         }
         Ok(None)
     }
@@ -142,7 +142,7 @@ mod tests {
                 }
             }
             assert_eq!(items, ["{\"a\":1}", "x\ny"], "in parts of {size}");
-            assert_eq!(reader.id.as_deref(), Some("3"), "a place is told without an item, too");
+            assert_eq!(reader.id.as_deref(), Some("3"), "an id without data is recorded too");
         }
     }
 

@@ -11,7 +11,7 @@ use super::text::{UNKNOWN, age, count, or_unknown, short, size};
 use super::{Client, Console, Outcome};
 
 pub(super) async fn status(client: &Client, console: &mut Console) -> Outcome {
-    let status = console.attend("asking the agent", client.call(&GetStatus {})).await?;
+    let status = console.attend("querying the agent", client.call(&GetStatus {})).await?;
     if console.wants_json() {
         return console.json(&status);
     }
@@ -43,7 +43,7 @@ fn table(status: &Status) -> Table {
         Some(datacenter) => format!("{} ({})", datacenter.name, short(&datacenter.id)),
         None => "none".to_owned(),
     };
-    table.row(["Data Center", &datacenter]);
+    table.row(["Cluster", &datacenter]);
     table.row(["Node", &format!("{} ({}), {}", node.name, short(&node.id), node.state)]);
     if status.datacenter.is_some() {
         table.row(["Members", &members(&status.members)]);
@@ -59,7 +59,7 @@ fn table(status: &Status) -> Table {
     };
     table.row(["Addresses", &addresses]);
     if let Some(web) = &status.web {
-        table.row(["Pages", &pages(web)]);
+        table.row(["Web UI", &pages(web)]);
     }
     if let Some(clock) = &status.clock {
         table.row(["Clock", &self::clock(clock)]);
@@ -134,14 +134,13 @@ mod tests {
             "version": "0.1.0", "uptime_s": 3_700, "boot": 4, "addresses": [],
         }))
         .unwrap();
-        let expected = "\
-Data Center  lab (abcdef01)
-Node         pve-1 (01234567), member
-Members      1 alive, 1 down
-Settings     0 documents, 800.0 kB of 100.0 MB; 350.0 kB of history, digest 01234567, 1 conflict (peerage settings conflicts)
-Journal      2.4 MB on disk
-Agent        version 0.1.0, up 62m, start 4
-Addresses    -
+        let expected = "Cluster    lab (abcdef01)
+Node       pve-1 (01234567), member
+Members    1 alive, 1 down
+Settings   0 documents, 800.0 kB of 100.0 MB; 350.0 kB of history, digest 01234567, 1 conflict (peerage settings conflicts)
+Journal    2.4 MB on disk
+Agent      version 0.1.0, up 62m, start 4
+Addresses  -
 ";
         assert_eq!(table(&status).to_string(), expected);
     }

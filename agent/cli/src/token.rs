@@ -31,7 +31,7 @@ pub(super) fn token_of(
         }
         (None, None) => {
             let message = "no Join Information was given, and there is no terminal to ask for it";
-            let hint = "`-` in its place reads it from stdin; `--help` tells what else it can be";
+            let hint = "pass `-` to read it from stdin; `--help` lists the other ways";
             return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
         }
     };
@@ -61,7 +61,7 @@ fn lines_of_token(console: &mut Console) -> Result<String, Stop> {
             break;
         }
         if console.can_ask() {
-            console.say("that is a part of it: paste the rest, or press Enter to give up");
+            console.say("it is incomplete: paste the rest, or press Enter to cancel");
         }
     }
     Ok(text)

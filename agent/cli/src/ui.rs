@@ -18,7 +18,7 @@ pub(super) async fn ui(client: &Client, console: &mut Console) -> Outcome {
     console
         .say(format_args!("\nopen it in a browser: it signs you in, once, until {}", link.expires));
     if !link.others.is_empty() {
-        console.say("the same at the other addresses of this node:");
+        console.say("the same link for the other addresses of this node:");
         link.others.iter().for_each(|url| console.say(format_args!("  {url}")));
     }
     console.say("if the browser warns of the certificate, `peerage status` shows its fingerprint");

@@ -195,7 +195,7 @@ async fn add(args: AddArgs, client: &Client, console: &mut Console) -> Outcome {
     if !console.wants_json() {
         let name = &user.name;
         console.say(format_args!(
-            "  `peerage grant add --to user:{name} --role ROLE --path /` gives it rights"
+            "  `peerage grant add --to user:{name} --role ROLE --path /` gives the user permissions"
         ));
     }
     Ok(())
@@ -206,7 +206,7 @@ fn print_password_change(changed: &PasswordChanged, console: &mut Console) -> Ou
         return console.json(changed);
     }
     let name = &changed.user.name;
-    console.say(format_args!("{name} has another password, and is signed out everywhere"));
+    console.say(format_args!("{name} has a new password, and is signed out everywhere"));
     for token in &changed.revoked_tokens {
         console.say(format_args!("the token {} is revoked", token.name));
     }
@@ -237,7 +237,7 @@ fn new_password(from_stdin: bool, console: &mut Console) -> Result<String, Stop>
     let first = console.secret("New password")?.unwrap_or_default();
     let again = match first.is_empty() {
         true => String::new(),
-        false => console.secret("The same again")?.unwrap_or_default(),
+        false => console.secret("Repeat the password")?.unwrap_or_default(),
     };
     if first != again {
         let message = "the two passwords differ, and nothing is changed";
@@ -264,12 +264,12 @@ async fn totp(args: TotpArgs, client: &Client, console: &mut Console) -> Outcome
                 false => console.line(&key),
             };
         }
-        console.say("scan this with the app, or type the key below it there:");
+        console.say("scan this with your authenticator app, or enter the key below it:");
         console.show(&Picture::of(url)?);
         console.say(&key);
         request.key = Some(key);
         set = loop {
-            request.code = console.secret("The code that the app shows now")?;
+            request.code = console.secret("Current TOTP code")?;
             match client.call(&request).await {
                 // The app already has this key, so a typo must not generate a new one.
                 Err(error) if error.code == ErrorCode::BadRequest && request.code.is_some() => {
@@ -283,12 +283,12 @@ async fn totp(args: TotpArgs, client: &Client, console: &mut Console) -> Outcome
         return console.json(&set);
     }
     if !set.in_force {
-        console.say(format_args!("{} signs in by its password alone", set.name));
+        console.say(format_args!("{} now signs in with the password alone", set.name));
         return Ok(());
     }
     console.say(format_args!(
-        "{} needs a code to sign in from now on. Keep these recovery codes where the app is not; each \
-         is good once:",
+        "{} needs a TOTP code to sign in from now on. Store these recovery codes separately from \
+         the app; each can be used once:",
         set.name
     ));
     set.recovery.iter().try_for_each(|code| console.line(code))
@@ -339,11 +339,11 @@ async fn show(name: &str, client: &Client, console: &mut Console) -> Outcome {
     table.row(["Name", &format!("{} ({})", user.name, short(&user.id))]);
     table.row(["State", state(user)]);
     if let Some(left) = user.codes {
-        table.row(["Codes", &format!("needed; {left} recovery codes left")]);
+        table.row(["TOTP", &format!("required; {left} recovery codes left")]);
     }
     let groups = user.groups.join(" ");
     table.row(["Groups", or_unknown((!groups.is_empty()).then_some(groups.as_str()))]);
-    table.row(["Mail", or_unknown(user.mail.as_deref())]);
+    table.row(["Email", or_unknown(user.mail.as_deref())]);
     table.row(["Expires", or_unknown(user.expires.as_deref())]);
     table.row(["Comment", or_unknown(user.comment.as_deref())]);
     console.table(&table)
@@ -399,10 +399,10 @@ async fn sessions(args: SessionsArgs, client: &Client, console: &mut Console) ->
         return console.json(&sessions);
     }
     if sessions.is_empty() {
-        console.say("no node that answers has seen a session since its agent started");
+        console.say("no online node has seen a session since its agent started");
         return Ok(());
     }
-    let mut table = Table::new(&["ID", "USER", "USED", "ON", "ENDS", "FROM", "BROWSER"]);
+    let mut table = Table::new(&["ID", "USER", "USED", "NODE", "EXPIRES", "FROM", "BROWSER"]);
     for session in &sessions {
         table.row([
             short(&session.id),

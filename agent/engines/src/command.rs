@@ -31,7 +31,7 @@ pub(super) async fn run(user: Option<u32>, words: &[&str]) -> Result<String, Tro
     }
     // systemd expands variables in a command line.
     if words.iter().any(|word| word.contains('$')) {
-        return Err(Trouble::failed("a name with $ cannot stand in a command line"));
+        return Err(Trouble::failed("a name that contains $ cannot be passed on a command line"));
     }
     command.args(&words[1..]).stdin(Stdio::null()).kill_on_drop(true);
     let output = command.output().await;

@@ -43,7 +43,7 @@ impl Trouble {
             }
             // The socket's listen backlog is full.
             io::ErrorKind::WouldBlock => {
-                Self::new(Health::Hung, format!("it takes no calls on {path}"))
+                Self::new(Health::Hung, format!("it accepts no connections on {path}"))
             }
             _ => Self::failed(format!("{path}: {error}")),
         }

@@ -68,10 +68,10 @@ impl Client {
         let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(|error| {
             match error.is::<LengthLimitError>() {
                 true => Trouble::failed(format!(
-                    "its answer is longer than {} MiB",
+                    "its response is larger than {} MiB",
                     BODY_BYTES_MAX >> 20
                 )),
-                false => Trouble::failed(format!("its answer breaks off: {error}")),
+                false => Trouble::failed(format!("its response is truncated: {error}")),
             }
         })?;
         self.kept = Some(connection);
@@ -117,8 +117,8 @@ impl Connection {
         let request = request.header(HOST, "localhost").header(CONTENT_TYPE, "application/json");
         let request = request.body(Full::from(body.to_owned())).map_err(Trouble::failed)?;
         self.sender.send_request(request).await.map_err(|error| match error.is_parse() {
-            true => Trouble::failed(format!("its answer is no HTTP: {error}")),
-            false => Trouble::new(Health::Absent, "it hung up without an answer"),
+            true => Trouble::failed(format!("its response is not valid HTTP: {error}")),
+            false => Trouble::new(Health::Absent, "it closed the connection without a response"),
         })
     }
 }
@@ -128,5 +128,5 @@ pub(super) async fn json<T: DeserializeOwned + Send + 'static>(body: Bytes) -> R
     let is_large = body.len() >= LARGE_BYTES;
     let read = move || serde_json::from_slice(&body);
     let read = if is_large { spawn_blocking(read).await.map_err(Trouble::failed)? } else { read() };
-    read.map_err(|error| Trouble::failed(format!("its answer makes no sense: {error}")))
+    read.map_err(|error| Trouble::failed(format!("its response cannot be parsed: {error}")))
 }

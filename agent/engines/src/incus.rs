@@ -141,7 +141,7 @@ impl Incus {
         let envelope = self.ask(Method::GET, path, "").await?;
         envelope
             .metadata
-            .ok_or_else(|| Trouble::failed(format!("its answer is empty: {}", envelope.error)))
+            .ok_or_else(|| Trouble::failed(format!("its response is empty: {}", envelope.error)))
     }
 }
 

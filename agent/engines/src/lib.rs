@@ -68,7 +68,7 @@ pub async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
     };
     let is_named = site.source.engine != Engine::Libvirt;
     if !is_plain(&order.id) || (is_named && !is_plain(&order.name)) {
-        return Err(Trouble::failed(format!("{:?} is no name of a guest", order.name)));
+        return Err(Trouble::failed(format!("{:?} is not a valid guest name", order.name)));
     }
     match site.source.engine {
         Engine::Docker | Engine::Podman => docker::power(site, order).await,

@@ -217,7 +217,7 @@ async fn start(bus: &Bus, name: &str) -> Result<Taken, Trouble> {
     match bus.state_of(&unit).await?.as_str() {
         "active" => Ok(Taken::Done),
         state => {
-            Err(Trouble::failed(format!("{unit} is {state}: `journalctl -u {unit}` tells why")))
+            Err(Trouble::failed(format!("{unit} is {state}: `journalctl -u {unit}` shows why")))
         }
     }
 }

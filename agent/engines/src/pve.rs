@@ -52,7 +52,7 @@ impl Pve {
     /// Returns the guests on this host, by id.
     fn own(&self) -> Result<BTreeMap<String, Entry>, Trouble> {
         let List { mut ids } = serde_json::from_str(&self.read(".vmlist")?)
-            .map_err(|error| Trouble::failed(format!(".vmlist makes no sense: {error}")))?;
+            .map_err(|error| Trouble::failed(format!(".vmlist cannot be parsed: {error}")))?;
         let link = self.folder.join("local");
         let local = fs::read_link(&link).map_err(|error| Trouble::at(&link, &error))?;
         ids.retain(|id, entry| local.ends_with(&entry.node) && id.parse::<u32>().is_ok());

@@ -56,7 +56,7 @@ impl Reader {
 
     pub(super) fn fixed(&mut self, length: usize) -> Result<Bytes, Trouble> {
         let padded = length.checked_next_multiple_of(4).filter(|padded| *padded <= self.0.len());
-        let padded = padded.ok_or_else(|| Trouble::failed("its answer is cut short"))?;
+        let padded = padded.ok_or_else(|| Trouble::failed("its response is truncated"))?;
         Ok(self.0.split_to(padded).split_to(length))
     }
 
@@ -146,5 +146,5 @@ impl Rpc {
 }
 
 fn hung_up() -> Trouble {
-    Trouble::new(Health::Absent, "it hung up without an answer")
+    Trouble::new(Health::Absent, "it closed the connection without a response")
 }

@@ -81,10 +81,10 @@ impl Allowed {
         let found = found.map_err(|error| wrong(&format_args!("cannot be read: {error}")))?;
         let own = rustix::process::geteuid().as_raw();
         if ![0, own].contains(&found.uid()) || found.mode() & 0o022 != 0 {
-            return Err(wrong(&"can be written by others than root, so nothing in it counts"));
+            return Err(wrong(&"is writable by users other than root, so it is ignored"));
         }
         let said: Self = toml::from_str(&text).map_err(|error| {
-            wrong(&format_args!("makes no sense: {}", error.to_string().trim()))
+            wrong(&format_args!("cannot be parsed: {}", error.to_string().trim()))
         })?;
         let of_storages = said.storage.iter().flat_map(|mounts| &mounts.folders);
         let of_files = said.folders.iter().map(|folder| &folder.path);
@@ -92,7 +92,7 @@ impl Allowed {
             if !folder.is_absolute() {
                 let folder = folder.display();
                 return Err(wrong(&format_args!(
-                    "lists the folder {folder}, which has no / in front"
+                    "lists the directory {folder}, which is not an absolute path"
                 )));
             }
         }
@@ -203,13 +203,14 @@ impl Allowed {
             .filter(|folder| file.starts_with(&folder.path) && file != folder.path);
         let Some(folder) = above.max_by_key(|folder| folder.path.as_os_str().len()) else {
             return Err(format!(
-                "this node allows no file {}: root can list its folder in {source} as [[folder]]",
+                "this node allows no file {}: root can list its directory in {source} as [[folder]]",
                 file.display()
             ));
         };
         if has_secrets && !folder.secrets {
             return Err(format!(
-                "this node allows no secrets in {}: root can say `secrets = true` beside it in {source}",
+                "this node allows no secrets in {}: root can set `secrets = true` beside it in \
+                 {source}",
                 folder.path.display()
             ));
         }

@@ -118,7 +118,7 @@ impl Hands {
         match reports.line().await {
             Some(Answer::Failed(why)) => Err(why),
             Some(_) => Ok(reports),
-            None => Err("peerage hands, which asks it for the agent, does not answer".to_owned()),
+            None => Err("peerage helper, which queries it for the agent, does not answer".to_owned()),
         }
     }
 
@@ -153,7 +153,7 @@ impl Hands {
 
     /// Sends a request with a timeout. Returns `None` if the helper is not listening.
     async fn reply(&self, request: &Request) -> Result<Option<Reply>, String> {
-        let hands = "the process that does it for the agent (peerage hands)";
+        let hands = "the privileged helper (peerage helper)";
         match timeout(ANSWER_MAX, self.exchange(request)).await {
             Ok(Ok(answer)) => Ok(Some(answer)),
             Ok(Err(error)) if is_missing(&error) => Ok(None),

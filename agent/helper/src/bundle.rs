@@ -49,9 +49,9 @@ fn check_pair(key: &str, chain: &str) -> Result<(), &'static str> {
     if chain.contains("PRIVATE KEY") {
         return Err("the chain holds a private key, and all users may read the chain");
     }
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| "the key is no PEM")?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| "the key is not valid PEM")?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
-    let chain = chain.map_err(|_| "the chain is no PEM")?;
+    let chain = chain.map_err(|_| "the chain is not valid PEM")?;
     match CertifiedKey::from_der(chain, key, &default_provider()) {
         Err(rustls::Error::InconsistentKeys(KeyMismatch)) => {
             Err("the key does not belong to the certificate")

@@ -51,7 +51,8 @@ pub(super) fn deploy(listed: &Path, cert: &CertFiles) -> io::Result<bool> {
     let current = versions.current()?;
     if matches!(current, Current::Foreign) && !cert.adopt {
         return Err(io::Error::other(
-            "peerage did not write `current` there: choose another folder, or set adopt=true to move it aside",
+            "peerage did not write `current` there: choose another directory, or set adopt=true to \
+             move it aside",
         ));
     }
     versions.remove(UNFINISHED)?;
@@ -149,7 +150,7 @@ impl Versions<'_> {
         mkdirat(&self.folder, UNFINISHED, Mode::RWXU)?;
         let new = self.enter(UNFINISHED)?;
         if fstat(&new)?.st_uid != geteuid().as_raw() {
-            return Err(io::Error::other("a folder that root made there belongs to another user"));
+            return Err(io::Error::other("a directory that root created there belongs to another user"));
         }
         for file in files {
             Draft::within(&new, file.clone())?.create()?;

@@ -105,7 +105,7 @@ impl Hook {
         let scratch =
             tempfile::Builder::new().prefix("peerage-dns-").permissions(private).tempdir();
         let scratch =
-            scratch.map_err(|error| format!("{name} has no temporary folder: {error}"))?;
+            scratch.map_err(|error| format!("{name} has no temporary directory: {error}"))?;
         let Some(words) = self.words(change, scratch.path()) else { return Ok(false) };
         let has_secrets = !change.environment.is_empty();
         let environment = self.environment(change);

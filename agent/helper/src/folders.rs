@@ -46,7 +46,7 @@ pub(super) fn names(folder: &OwnedFd) -> io::Result<Vec<String>> {
     for entry in Dir::read_from(folder)? {
         if names.len() == ENTRIES_MAX {
             return Err(io::Error::other(format!(
-                "a folder there has {ENTRIES_MAX} entries: remove the old ones"
+                "a directory there has {ENTRIES_MAX} entries: remove the old ones"
             )));
         }
         names.push(entry?.file_name().to_string_lossy().into_owned());
@@ -76,10 +76,10 @@ fn enter(above: impl AsFd, name: &Path, creates: bool) -> io::Result<OwnedFd> {
         },
         Err(Errno::NOENT) => Err(io::Error::new(
             io::ErrorKind::NotFound,
-            format!("there is no folder {}", name.display()),
+            format!("there is no directory {}", name.display()),
         )),
         Err(Errno::LOOP | Errno::NOTDIR) => Err(io::Error::other(format!(
-            "{} is no folder, and no link is followed",
+            "{} is not a directory, and no link is followed",
             name.display()
         ))),
         found => Ok(found?),

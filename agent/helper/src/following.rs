@@ -44,7 +44,7 @@ impl Follow {
         let places = [&self.file, &self.block, &self.folder].into_iter().flatten();
         match places.clone().count() {
             1 if places.clone().all(|place| place.is_absolute()) => None,
-            1 => Some("names a place that has no / in front"),
+            1 => Some("names a path that is not absolute"),
             _ => Some("must name one of file, block and folder"),
         }
     }

@@ -51,7 +51,8 @@ impl Mounts {
         match self.folders.iter().any(|listed| listed == above) {
             true => Ok(layout),
             false => Err(format!(
-                "this node allows no storage in {}: root can list it in hands.toml, in `folders` of [storage]",
+                "this node allows no storage in {}: root can list it in helper.toml, in `folders` \
+                 of [storage]",
                 above.display()
             )),
         }
@@ -257,7 +258,7 @@ async fn why_not(wanted: &str, unit: &str, since: SystemTime) -> String {
     let _ = system("journalctl", &["--sync"]).await;
     let said = system("journalctl", &["--quiet", "--output=cat", &since, &of_unit]).await;
     match said.unwrap_or_default().as_str() {
-        "" => format!("it cannot be {wanted}: `systemctl status '{unit}'` tells why"),
+        "" => format!("it cannot be {wanted}: `systemctl status '{unit}'` shows why"),
         said => format!("it cannot be {wanted}: {said}"),
     }
 }

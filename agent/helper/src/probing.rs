@@ -36,7 +36,7 @@ pub(super) async fn probe(probe: &Probe) -> Result<(), String> {
     let command =
         Command { run: vec!["/proc/self/exe".into(), PROBE.into()], timeout: Some(ANSWER_SECONDS) };
     let with = With { input: &input, is_quiet: true, ..With::default() };
-    match run("that looks into it", &command, with).await {
+    match run("that probes it", &command, with).await {
         Ok(said) if said.is_empty() => Ok(()),
         Ok(said) => Err(format!("{}: {said}", probe.path)),
         Err(why) => Err(format!("{} does not answer: {why}", probe.path)),
@@ -67,7 +67,7 @@ fn look(Probe { path, creates, mount_point, folders }: Probe) -> io::Result<()> 
     for folder in folders {
         let made = descend(storage.try_clone()?, Path::new(&folder), true);
         made.map_err(|error| {
-            io::Error::other(format!("its folder {folder} cannot be made: {error}"))
+            io::Error::other(format!("its directory {folder} cannot be created: {error}"))
         })?;
     }
     Ok(())

@@ -81,7 +81,7 @@ pub fn serve(options: Options) -> anyhow::Result<()> {
             match next {
                 Ok(Ok((stream, _))) => drop(under_way.spawn(work.clone().answer(stream))),
                 Ok(Err(error)) => {
-                    warn!("no request can be taken: {error}");
+                    warn!("cannot accept a request: {error}");
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
                 // A request that arrives now stays queued on the socket, and systemd starts a new
@@ -204,7 +204,7 @@ impl Work {
                     run(&format!("of {section}"), &command, With::default()).await?;
                 }
                 if changed {
-                    info!("this host follows {section}: what it says there has changed");
+                    info!("applied {section} to this host");
                 }
                 changed
             }
@@ -340,8 +340,8 @@ impl Work {
         let forbidden = if file.has_secrets { !0o770 } else { !0o777 };
         if file.mode & forbidden != 0 {
             return Err(format!(
-                "{} cannot have the mode {:04o}: no file gives the rights of its owner, and one with secrets is not \
-                 for all users",
+                "{} cannot have the mode {:04o}: setuid, setgid and sticky bits are not allowed, \
+                 and a file with secrets must not be accessible to all users",
                 file.path.display(),
                 file.mode
             ));
@@ -435,7 +435,7 @@ async fn read(stream: &mut UnixStream) -> Result<Request, String> {
             Err(format!("the request is longer than {REQUEST_BYTES_MAX} bytes"))
         }
         Ok(Ok(_)) => serde_json::from_slice(&line)
-            .map_err(|error| format!("the request makes no sense: {error}")),
+            .map_err(|error| format!("the request cannot be parsed: {error}")),
         Ok(Err(error)) => Err(format!("the request did not arrive: {error}")),
         Err(_) => Err(format!("the request did not arrive within {} s", ARRIVAL_MAX.as_secs())),
     }

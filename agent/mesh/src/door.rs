@@ -232,7 +232,7 @@ mod tests {
         assert!(enter(1).is_none());
         let other = enter(2).unwrap();
         let oldest = inside.remove(0);
-        assert!(oldest.hold(std::future::pending::<()>()).await.is_none(), "it is told");
+        assert!(oldest.hold(std::future::pending::<()>()).await.is_none(), "it is evicted");
         drop(oldest);
         assert_eq!(door.unproven.lock().places.taken(), UNPROVEN_MAX);
         assert!(other.hold(async {}).await.is_some());
@@ -271,7 +271,7 @@ mod tests {
         assert!(enter(0, false).is_none(), "it has as many as anybody");
         assert!(enter(1, true).is_some(), "there are places for where members are reached");
         let newcomer = enter(300, false).unwrap();
-        assert!(strangers[0].hold(std::future::pending::<()>()).await.is_none(), "it is told");
+        assert!(strangers[0].hold(std::future::pending::<()>()).await.is_none(), "it is evicted");
         drop((strangers, newcomer));
         assert_eq!(door.unproven.lock().places.taken(), 0);
     }
@@ -290,7 +290,7 @@ mod tests {
         strangers.extend((UNPROVEN_MAX / 2..UNPROVEN_MAX).map(|n| enter(n, false)));
         let late = enter(2_001, true).unwrap();
         strangers.extend((UNPROVEN_MAX..3 * UNPROVEN_MAX).map(|n| enter(n, false)));
-        assert!(strangers.iter().all(Option::is_some), "each stranger comes for the first time");
+        assert!(strangers.iter().all(Option::is_some), "each source is new");
         assert!(early.hold(async {}).await.is_some() && late.hold(async {}).await.is_some());
         drop((early, late));
         assert_eq!(door.of_members.lock().places.taken(), 0);

@@ -183,8 +183,8 @@ async fn check_journal(store: Store, notices: Notices) {
             }
             Ok(report) => Some(State::new(
                 format!("the journal is damaged: {}", report.damage),
-                "check the disk; what the agent has in memory goes on, and the next start mends what \
-                 it can and takes the rest from the other members",
+                "check the disk; the agent continues from memory, and the next start repairs what \
+                 it can and fetches the rest from the other members",
             )),
             Err(StoreError::Closed) => return,
             Err(error) => Some(State::new(error.what(), error.remedy())),
@@ -264,6 +264,6 @@ mod tests {
         assert_eq!(standing(), []);
         let told = told(&happenings).await;
         assert_eq!(told.len(), 2, "{told:?}");
-        assert_eq!(told[1], "journal the journal is sound again");
+        assert_eq!(told[1], "journal the journal is intact again");
     }
 }

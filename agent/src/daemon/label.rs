@@ -44,7 +44,7 @@ pub(super) async fn keep(node: Arc<Node>, store: Store, mut kept: Option<Label>)
                 match store.label(label.clone()).await {
                     Err(StoreError::Closed) => return,
                     Err(error) => {
-                        warn!(%error, "whose folder this is could not be written beside it")
+                        warn!(%error, "could not write the label of the data directory")
                     }
                     Ok(()) => kept = Some(label),
                 }

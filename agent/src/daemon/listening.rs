@@ -59,14 +59,14 @@ pub(super) async fn bind_web(
             if config.certificate.is_some()
                 && let Err(error) = certificate.current().await
             {
-                warn!("the pages are not served until this is mended: {error}");
+                warn!("the web UI is not served until this is fixed: {error}");
             }
             let standing = WebStanding::Serving { address, certificate: certificate.clone() };
             let proxies = config.trusted_proxies.iter().map(|proxy| proxy.to_canonical()).collect();
             (standing, Some(Web { listener, certificate, proxies }))
         }
         Err(why) => {
-            warn!("the pages are not served: {why}");
+            warn!("the web UI is not served: {why}");
             (WebStanding::Failed(why), None)
         }
     }
@@ -86,7 +86,7 @@ fn cannot_listen(address: SocketAddr, error: &io::Error) -> String {
                  {all} takes all addresses, also those that come later"
             )
         }
-        _ => "--listen ADDR:PORT takes another place".to_owned(),
+        _ => "--listen ADDR:PORT selects another address".to_owned(),
     };
     format!("cannot listen on UDP {address}: {why}")
 }

@@ -96,7 +96,7 @@ pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
                 Some(JoinSource::Token(token)) => with_token(&token),
                 _ => again().exec(),
             };
-            Err(failure).context("the agent could not be started anew")
+            Err(failure).context("the agent could not be restarted")
         }
     }
 }
@@ -184,7 +184,7 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
     let supervised = tokio::spawn(supervision::report(node.clone()));
 
     if !mended.is_empty() {
-        let hint = "check the disk (`dmesg`): this stands until the next look at the whole journal";
+        let hint = "check the disk (`dmesg`): this notice stays until the next full check of the journal";
         notices.set(NoticeKind::Journal, Some(State::new(mended.join("; "), hint)));
     }
     say_started(&node, config.name);
@@ -208,7 +208,7 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
     info!("stopped");
     match cause {
         None => Ok(ending),
-        Some(cause) => anyhow::bail!("the disk fails for good: {cause}"),
+        Some(cause) => anyhow::bail!("the disk has failed permanently: {cause}"),
     }
 }
 
@@ -232,7 +232,7 @@ fn say_started(node: &Node, configured: Option<NodeName>) {
     if let Some(name) = configured.filter(|n| is_member && !one_name(n.as_str(), &node.name())) {
         let is = node.name();
         warn!(
-            "{is} is this node's name in its Data Center; `peerage rename {is} {name}` changes it"
+            "{is} is this node's name in its cluster; `peerage rename {is} {name}` changes it"
         );
     }
     let (id, boot) = (node.id().short(), node.boot());

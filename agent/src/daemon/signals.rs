@@ -80,11 +80,11 @@ impl Signals {
                     return info!("{name}: the terminal is gone; stopping");
                 }
                 Meaning::Hangup => match (self.reload)() {
-                    Ok(told) => info!("{name}: the configuration was read anew: {told}"),
+                    Ok(told) => info!("{name}: the configuration was reloaded: {told}"),
                     Err(error) => warn!("{name}: nothing is changed: {error}"),
                 },
                 Meaning::Known => {}
-                Meaning::Nothing => warn!("{name} means nothing to the agent, which goes on"),
+                Meaning::Nothing => warn!("{name} is ignored"),
             }
         }
     }

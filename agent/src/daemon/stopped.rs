@@ -42,10 +42,10 @@ pub fn become_owner(folder: &Path) -> Result<(), ApiError> {
 /// Same as [`become_owner`], or if the backup cannot be read.
 pub fn become_owner_with(folder: &Path, backup: &Path) -> Result<(), ApiError> {
     let found = folder.metadata().map_err(|error| {
-        let message = format!("cannot look at the data folder {}: {error}", folder.display());
+        let message = format!("cannot access the data directory {}: {error}", folder.display());
         ApiError::new(ErrorCode::NotFound, message).hint(
-            "the agent makes it when it starts: `systemctl start peerage`, then `systemctl stop \
-             peerage`; `peerage config show` tells where it is",
+            "the agent creates it when it starts: `systemctl start peerage`, then `systemctl stop \
+             peerage`; `peerage config show` shows where it is",
         )
     })?;
     if may_go_on(&found) {
@@ -105,18 +105,18 @@ fn looked_into(folder: &Path) -> Result<Metadata, ApiError> {
     let shown = folder.display();
     let refused = |error: io::Error| match error.kind() {
         io::ErrorKind::NotFound => {
-            ApiError::new(ErrorCode::NotFound, format!("there is no folder {shown}"))
-                .hint("`peerage config show` tells an agent's data_dir")
+            ApiError::new(ErrorCode::NotFound, format!("there is no directory {shown}"))
+                .hint("`peerage config show` shows an agent's data_dir")
         }
         io::ErrorKind::PermissionDenied => {
-            let message = format!("you may not look into {shown}, so what it holds is not known");
+            let message = format!("you may not read {shown}, so its contents are unknown");
             ApiError::new(ErrorCode::Forbidden, message)
-                .hint("run this as root (sudo); it acts there as the user whose folder it is")
+                .hint("run this as root (sudo); it then acts as the directory's owner")
         }
         io::ErrorKind::NotADirectory => {
-            ApiError::new(ErrorCode::BadRequest, format!("{shown} is no folder"))
+            ApiError::new(ErrorCode::BadRequest, format!("{shown} is not a directory"))
         }
-        _ => ApiError::new(ErrorCode::Failed, format!("cannot look into {shown}: {error}")),
+        _ => ApiError::new(ErrorCode::Failed, format!("cannot read {shown}: {error}")),
     };
     let names = fs::read_dir(folder).and_then(|entries| {
         entries.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()
@@ -126,7 +126,7 @@ fn looked_into(folder: &Path) -> Result<Metadata, ApiError> {
     if !names.iter().any(|name| ours.iter().any(|ours| name == *ours)) {
         let message = format!("there is no agent's data in {shown}");
         return Err(ApiError::new(ErrorCode::NotFound, message)
-            .hint("`peerage config show` tells an agent's data_dir"));
+            .hint("`peerage config show` shows an agent's data_dir"));
     }
     folder.metadata().map_err(refused)
 }

@@ -76,6 +76,6 @@ fn status(node: &Node) -> String {
 
 fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        warn!(%error, "systemd was not told");
+        warn!(%error, "could not notify systemd");
     }
 }

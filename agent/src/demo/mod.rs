@@ -84,14 +84,14 @@ struct Demo {
 
 impl Demo {
     fn new(count: u32) -> anyhow::Result<Self> {
-        let folder = Folder::new().context("no temporary folder can be made")?;
+        let folder = Folder::new().context("cannot create a temporary directory")?;
         let nodes: Vec<_> =
             (1..=count).map(|i| Node::new(&format!("pve-{i}"), folder.path())).collect();
         let longest = nodes.iter().map(|node| node.socket().as_os_str().len()).max();
         anyhow::ensure!(
             longest.is_none_or(|bytes| bytes <= SOCKET_PATH_BYTES_MAX),
-            "the temporary folder {} has too long a name for the agents' sockets, whose paths may be \
-             {SOCKET_PATH_BYTES_MAX} bytes long: set TMPDIR to a shorter one",
+            "the temporary directory {} has too long a name for the agents' sockets, whose paths \
+             may be {SOCKET_PATH_BYTES_MAX} bytes long: set TMPDIR to a shorter one",
             folder.path().display()
         );
         Ok(Self { nodes, folder })
@@ -113,7 +113,7 @@ impl Demo {
         let [founder, others @ ..] = &self.nodes[..] else { bail!("a demo takes two agents") };
         let clock = Clock::started();
         founder.client().call(&Create { name: DATA_CENTER.to_owned() }).await?;
-        let what = format_args!("{} founds the Data Center {DATA_CENTER:?}", founder.name());
+        let what = format_args!("{} creates the cluster {DATA_CENTER:?}", founder.name());
         clock.step("create", what);
 
         let clock = Clock::started();
@@ -202,7 +202,8 @@ impl Demo {
     async fn tell_how_to_talk(&self) -> anyhow::Result<()> {
         let binary = std::env::current_exe()?;
         say(
-            "\nThe agents stay up. Open the pages of any (each link signs you in once, within five minutes;",
+            "\nThe agents stay up. Open the web UI of any (each link signs you in once, within \
+             five minutes;",
         );
         say("the certificate is the agent's own, so the browser warns):");
         for node in &self.nodes {

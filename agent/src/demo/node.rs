@@ -111,7 +111,7 @@ impl Node {
             }
         };
         if let Some(address) = status.addresses.first() {
-            self.listen = address.parse().context("it told an address that is none")?;
+            self.listen = address.parse().context("it reported an invalid address")?;
         }
         Ok(())
     }

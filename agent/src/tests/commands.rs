@@ -16,11 +16,11 @@ async fn data_goes_to_stdout_and_words_to_stderr() {
     let agent = Agent::start().await;
     let said = agent.run("create lab").await;
     assert_eq!((said.exit, said.out.as_str()), (Exit::Done, ""));
-    assert!(said.err.contains("founded lab"), "{said:?}");
+    assert!(said.err.contains("created the cluster lab"), "{said:?}");
 
     let said = agent.run("invite").await;
     let token = said.out.trim_end();
-    assert_eq!(said.out, format!("{token}\n"), "the token stands alone");
+    assert_eq!(said.out, format!("{token}\n"), "stdout has only the token");
     assert!(token.starts_with("peerage1-") && !token.contains(char::is_whitespace), "{said:?}");
     assert!(said.err.contains(&format!("peerage join {token}")), "{said:?}");
 
@@ -68,10 +68,10 @@ async fn what_the_agent_tells_is_shown_in_tables() {
     assert_eq!(rows[1][1..7], ["used", "up", "1", "of", "1", "any"], "{invites}");
 
     let status = agent.run("status").await.out;
-    assert!(status.starts_with("Data Center  lab ("), "{status}");
-    assert!(status.contains("\nMembers      1 alive, 1 down\n"), "{status}");
+    assert!(status.starts_with("Cluster    lab ("), "{status}");
+    assert!(status.contains("\nMembers    1 alive, 1 down\n"), "{status}");
     let alone = Agent::start().await.run("status").await;
-    assert!(alone.out.starts_with("Data Center  none\n"), "{alone:?}");
+    assert!(alone.out.starts_with("Cluster    none\n"), "{alone:?}");
     assert!(alone.err.contains("peerage create NAME"), "{alone:?}");
 }
 
@@ -93,7 +93,7 @@ async fn links_are_shown_set_and_given_back_to_the_host() {
 
     let said = agent.run("links set 10.0.1.5 [2001:db8::5]:99@2").await;
     assert_eq!(said.exit, Exit::Done);
-    assert!(said.err.contains("peerage links auto"), "what is overruled is told: {said:?}");
+    assert!(said.err.contains("peerage links auto"), "the overridden source is reported: {said:?}");
     let links = agent.run("links --json").await.json();
     assert_eq!(links["links"][0]["address"], format!("10.0.1.5:{}", at.port()));
     let second = &links["links"][1];
@@ -113,7 +113,7 @@ async fn compacting_tells_what_was_kept_before_and_what_is_now() {
     }
     let said = agent.do_it("settings compact").await;
     assert!(said.out.starts_with("KEPT "), "{said:?}");
-    assert!(said.err.contains("4 changes forgotten"), "{said:?}");
+    assert!(said.err.contains("4 changes discarded"), "{said:?}");
     agent.do_it("settings set a x=6").await;
     let json = agent.run("settings compact --json").await.json();
     assert_eq!((&json["forgotten"], &json["after"]["history_bytes"]), (&json!(1), &json!(0)));
@@ -189,12 +189,12 @@ async fn a_watch_of_the_members_tells_changes_only() {
     };
     let state = |list: &Value| list[1]["state"].as_str().map(str::to_owned);
     let story = async {
-        until("the members are told", || !lists().is_empty()).await;
+        until("the members are printed", || !lists().is_empty()).await;
         // The guest inventory replicator also follows the events.
         until("the events are followed", || agent.node.happenings().followers() == 2).await;
         other.stop().await;
         let is_down = || lists().last().and_then(state).as_deref() == Some("down");
-        until("the change is told", is_down).await;
+        until("the change is printed", is_down).await;
     };
     let command = CommandLine::read(words_of("members --watch")).unwrap().command.unwrap();
     tokio::select! {

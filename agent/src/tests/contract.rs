@@ -151,7 +151,7 @@ impl Asked for Raw {
             Ok(())
         };
         Client::new(&agent.socket).save(operation, keep).await?;
-        assert!(bytes > 0, "{} answers with nothing", O::PATH);
+        assert!(bytes > 0, "{} returns nothing", O::PATH);
         Ok(())
     }
 }

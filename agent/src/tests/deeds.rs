@@ -47,7 +47,7 @@ async fn what_a_member_did_is_listed_and_taken_back_after_its_removal() {
     assert_eq!(honest.do_it("settings get dns/lan server").await.out, "6.6.6.6\n");
 
     let said = honest.do_it("settings revert --by pve-2 --since 1h").await;
-    assert!(said.err.contains("dns/lan: server as before; mirror taken away"), "{said:?}");
+    assert!(said.err.contains("dns/lan: server restored; mirror unset"), "{said:?}");
     let left = honest.do_it("settings list --json").await.json();
     let expected = json!([
         {"path": "dns/lan", "fields": {"port": 5353, "server": "10.0.0.1"}},
@@ -92,11 +92,11 @@ async fn the_page_of_a_node_shows_what_it_did_and_takes_it_back() {
     let (honest, _owned) = owned().await;
     let who = honest.signed_in().await;
     let page = honest.browse("GET /nodes/pve-2/deeds", &[&who], "").await.body;
-    for text in ["6.6.6.6", "peerage user remove mallory", "Take back what it wrote"] {
+    for text in ["6.6.6.6", "peerage user remove mallory", "Revert its changes"] {
         assert!(page.contains(text), "{text}: {page}");
     }
     let form = "content-type: application/x-www-form-urlencoded";
     let done = honest.browse("POST /nodes/pve-2/deeds", &[form, &who], "since=1h").await;
-    assert!(done.status == 200 && done.body.contains("was taken back"), "{done:?}");
+    assert!(done.status == 200 && done.body.contains("were reverted"), "{done:?}");
     assert_eq!(honest.do_it("settings get dns/lan server").await.out, "10.0.0.1\n");
 }

@@ -32,16 +32,16 @@ async fn a_watch_goes_on_where_it_was_when_the_agent_comes_back() {
     let story = async {
         agent.is_watched_by(1).await;
         agent.do_it("settings set a x=1").await;
-        until("the first change is told", || out.text().lines().count() == 1).await;
+        until("the first change is printed", || out.text().lines().count() == 1).await;
         // Make a change while the agent's socket is closed.
         agent.hang_up().await;
         agent.ask_inside(set(json!(2))).await;
         agent.serve().await;
-        until("the second change is told", || out.text().lines().count() == 2).await;
+        until("the second change is printed", || out.text().lines().count() == 2).await;
         agent.hang_up().await;
         agent.serve().await;
         agent.do_it("settings unset a").await;
-        until("the third change is told", || out.text().lines().count() == 3).await;
+        until("the third change is printed", || out.text().lines().count() == 3).await;
     };
     let command = CommandLine::read(words_of("settings watch --json")).unwrap().command.unwrap();
     tokio::select! {
@@ -75,7 +75,7 @@ async fn a_watch_that_missed_changes_tells_the_gap_and_ends_with_1_unless_it_is_
         agent.is_watched_by(watches.len()).await;
         agent.ask_inside(set(json!("the first"))).await;
         let has_begun = |watch: &Watch| watch.out.text().ends_with('\n');
-        until("each has a place", || watches.iter().all(has_begun)).await;
+        until("each has a stream position", || watches.iter().all(has_begun)).await;
         let from = agent.node.changes().latest();
         agent.hang_up().await;
         // Make eight changes during the outage. The agent buffers the last five.
@@ -85,7 +85,7 @@ async fn a_watch_that_missed_changes_tells_the_gap_and_ends_with_1_unless_it_is_
         agent.ask_inside(set(json!("the last"))).await;
         agent.serve().await;
         let done = |watch: &Watch| watch.ended.get().is_some() || told_last(&watch.out);
-        until("each has ended or told the last change", || watches.iter().all(done)).await;
+        until("each has ended or printed the last change", || watches.iter().all(done)).await;
         from
     };
     let running = join_all(watches.iter().map(|watch| watch.run(&socket)));

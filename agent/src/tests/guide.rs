@@ -29,8 +29,8 @@ fn says(topic: &str, text: &str) {
 #[test]
 fn the_guide_lists_every_command_with_its_options() {
     let mut text =
-        "# All commands\n\nEvery command with its options; `--help` behind one tells the same.\n\n\
-                    All commands take these, anywhere:\n\n"
+        "# All commands\n\nEvery command with its options; `--help` after a command shows the \
+         same.\n\nAll commands take these, anywhere:\n\n"
             .to_owned();
     let mut root = CommandLine::command();
     root.build();
@@ -46,12 +46,12 @@ fn the_guide_lists_every_command_with_its_options() {
 fn the_manual_page_tells_every_command() {
     let mut root = CommandLine::command();
     root.build();
-    let about = "makes a fleet of Linux hosts one Data Center, without a master";
+    let about = "joins Linux hosts into one cluster, without a master";
     let mut page = format!(
-        ".TH PEERAGE 1\n.SH NAME\npeerage \\- {about}\n.SH SYNOPSIS\n.B peerage\n[OPTIONS] COMMAND\n\
-         .SH DESCRIPTION\nEach command is told below with its options. `peerage guide` is the guide: how to \
-         begin, how to join hosts, what to do when something fails.\n.SH OPTIONS\nAll commands take \
-         these.\n"
+        ".TH PEERAGE 1\n.SH NAME\npeerage \\- {about}\n.SH SYNOPSIS\n.B peerage\n[OPTIONS] \
+         COMMAND\n.SH DESCRIPTION\nEach command is described below with its options. `peerage \
+         guide` is the guide: how to begin, how to join hosts, what to do when something \
+         fails.\n.SH OPTIONS\nAll commands take these.\n"
     );
     manual_options(root.get_arguments().filter(|option| option.is_global_set()), &mut page);
     page += ".SH COMMANDS\n";
@@ -159,9 +159,9 @@ fn the_guide_lists_the_metrics_as_they_are() {
     says(
         "metrics",
         &format!(
-            "# All metrics\n\nWhat `/metrics` tells of a node, for Prometheus and its like. \
-             [Monitoring](monitoring) says how to read it.\n\n\
-             | metric | kind | what it tells |\n| --- | --- | --- |\n{rows}"
+            "# All metrics\n\nWhat `/metrics` reports about a node, for Prometheus and similar \
+             systems. [Monitoring](monitoring) says how to read it.\n\n| metric | kind | \
+             description |\n| --- | --- | --- |\n{rows}"
         ),
     );
 }
@@ -169,8 +169,7 @@ fn the_guide_lists_the_metrics_as_they_are() {
 #[test]
 fn the_guide_lists_the_fields_of_every_section() {
     let mut text = "# All sections of the settings\n\nWhich fields the documents of each section have; \
-                    `peerage settings schema` tells the same. [Settings](settings) says how to write \
-                    them.\n"
+         `peerage settings schema` shows the same. [Settings](settings) says how to write them.\n"
         .to_owned();
     for section in SECTIONS.iter().map(SectionInfo::of) {
         let path = match &section.id {

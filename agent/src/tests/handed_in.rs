@@ -73,7 +73,7 @@ async fn a_file_that_is_applied_may_have_comments_and_comes_from_any_system() {
     let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     std::fs::write(&file, wide).unwrap();
     let apply = format!("settings apply -f {}", file.display());
-    assert_eq!(agent.run(&apply).await.err, "nothing to change: 1 document is so already\n");
+    assert_eq!(agent.run(&apply).await.err, "nothing to change: 1 document is up to date\n");
 
     for (number, words) in [
         ("0.10000000000000000001", "at [0].fields.x would become 0.1"),

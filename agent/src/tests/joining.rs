@@ -20,7 +20,7 @@ async fn on_a_terminal_joining_shows_what_the_token_says_and_asks() {
 
     let said = agent.run_with(&words, "y\n", TERMINAL).await;
     assert_eq!(said.exit, Exit::Done);
-    assert!(said.err.contains("pve-2 joined lab by pve-1; it has 2 nodes now"), "{said:?}");
+    assert!(said.err.contains("pve-2 joined lab through pve-1; the cluster now has 2 nodes"), "{said:?}");
 }
 
 #[tokio::test]
@@ -141,8 +141,8 @@ async fn members_are_met_by_a_token_from_everywhere_that_one_comes_from() {
     let said = agent.run(&format!("meet {token}")).await;
     assert_eq!(said.exit, Exit::Done, "{said:?}");
     let (met, missed) = said.err.split_once('\n').unwrap();
-    assert_eq!(met, "met pve-2 of lab");
-    assert!(missed.starts_with("not met: pve-3"), "{said:?}");
+    assert_eq!(met, "reconnected to pve-2 of lab");
+    assert!(missed.starts_with("not reached: pve-3"), "{said:?}");
     let by_stdin =
         agent.run_with("meet - --json", &format!("{token}\n"), Terminal::default()).await;
     assert_eq!(by_stdin.json()["met"][0]["name"], "pve-2", "{by_stdin:?}");

@@ -28,7 +28,7 @@ async fn nodes_are_renamed_and_removed_and_a_node_leaves() {
     assert_eq!(agent.run("invite --uses 3 revoke abc").await.exit, Exit::Usage);
     let left = agent.do_it("leave --force").await;
     let backup = agent.folder().join("backup");
-    assert!(left.err.contains(&format!("kept in {}", backup.display())), "{left:?}");
+    assert!(left.err.contains(&format!("archived in {}", backup.display())), "{left:?}");
     assert_eq!(agent.run("leave").await.exit, Exit::Refused);
 }
 
@@ -51,7 +51,7 @@ async fn on_a_terminal_leaving_asks_and_what_would_be_lost_is_asked_for_by_name(
         let said = agent.run_with(words, input, TERMINAL).await;
         assert_eq!(said.exit, Exit::Refused, "{words}: {said:?}");
         assert!(said.err.contains(lost), "{said:?}");
-        assert!(said.err.contains("To go on all the same, type lab: "), "{said:?}");
+        assert!(said.err.contains("To continue anyway, type lab: "), "{said:?}");
     }
     let named = agent.run_with("leave --yes", "lab\n", TERMINAL).await;
     assert_eq!(named.exit, Exit::Done, "{named:?}");
@@ -76,7 +76,7 @@ async fn on_a_terminal_removing_a_member_that_lives_asks_and_elsewhere_it_does_a
     ] {
         let said = agent.run_with(&words, input, TERMINAL).await;
         assert_eq!(said.exit, exit, "{words}: {said:?}");
-        let asks = said.err.contains(&at) && said.err.contains("for good? [y/N]");
+        let asks = said.err.contains(&at) && said.err.contains("permanently? [y/N]");
         assert_eq!(asks, exit != Exit::NotFound, "{words}: {said:?}");
     }
     for words in ["remove pve-3 --yes", "remove pve-3 --force"] {

@@ -26,7 +26,7 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
 async fn two_fresh_nodes_become_one_data_center_by_clicking() {
     let (first, second) = (Agent::start().await, Agent::start().await);
     let (here, there) = (first.signed_in().await, second.signed_in().await);
-    assert!(first.page("/", &here).await.body.contains("stands alone"));
+    assert!(first.page("/", &here).await.body.contains("is standalone"));
     let nameless = first.post("/create", &here, "name=+").await;
     assert!(nameless.status == 400 && nameless.body.contains("role=\"alert\""), "{nameless:?}");
     assert_eq!(first.post("/create", &here, "name=Home+%3Cb%3ELab").await.status, 303);
@@ -70,7 +70,7 @@ async fn two_fresh_nodes_become_one_data_center_by_clicking() {
     let id = between(&made.body, "name=\"id\" value=\"", "\"").to_owned();
     let revoked = first.post("/join-information/revoke", &here, &format!("id={id}")).await;
     assert_eq!(revoked.status, 303);
-    assert!(first.page("/join-information", &here).await.body.contains("There is none"));
+    assert!(first.page("/join-information", &here).await.body.contains("There are none"));
 }
 
 #[tokio::test]
@@ -116,7 +116,7 @@ async fn what_can_cut_one_off_is_tried_first_and_stays_only_if_somebody_keeps_it
     let form = format!("id={id}&try=true");
     assert_eq!(agent.post("/permissions/end", &here, &form).await.status, 303);
     let grants = agent.do_it("grant list").await.out;
-    assert!(grants.contains("Auditor (not until "), "{grants}");
+    assert!(grants.contains("Auditor (suspended until "), "{grants}");
 }
 
 #[tokio::test]
@@ -154,7 +154,7 @@ async fn who_signed_in_by_a_link_of_the_host_stays_signed_in_when_the_node_leave
     assert!(left.status == 200 && left.body.contains(&format!("{name} has left")), "{left:?}");
     let set = left.head.lines().find_map(|line| line.strip_prefix("set-cookie: ")).unwrap();
     let stays = format!("cookie: {}", set.split(';').next().unwrap());
-    assert!(agent.page("/", &stays).await.body.contains("stands alone"));
+    assert!(agent.page("/", &stays).await.body.contains("is standalone"));
     let again = agent.post("/leave", &stays, &format!("typed={name}")).await;
     assert!(again.status == 303 && again.head.contains("location: /"), "{again:?}");
 
@@ -191,7 +191,7 @@ async fn settings_are_imported_taken_back_and_checked_on_pages() {
         assert_eq!(port().await, format!("{to}\n"));
     }
     let checked = agent.post("/checks", &here, "").await.body;
-    assert!(checked.contains("are what their nodes have signed"), "{checked}");
+    assert!(checked.contains("have valid signatures"), "{checked}");
 }
 
 #[tokio::test]

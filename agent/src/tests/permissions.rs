@@ -243,7 +243,7 @@ async fn events_and_notices_name_no_hidden_document() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(DEADLINE, all_fail).await.expect("root is told the names");
+    tokio::time::timeout(DEADLINE, all_fail).await.expect("root sees the names");
 
     let mut leaks = Vec::new();
     for path in ["status", "members", "lag", "events?follow=false", "effects/templates/web"] {

@@ -176,7 +176,7 @@ fn each_operation_takes_what_people_were_told() {
         ($($operation:ty),*) => { $(
             let (method, path) = (<$operation>::METHOD.name(), <$operation>::PATH);
             let row = rows.iter().position(|row| (row.0, row.1) == (method, path));
-            let row = row.unwrap_or_else(|| panic!("{method} {path} has no row in TAKES"));
+            let row = row.unwrap_or_else(|| panic!("{method} {path} has no row in REQUIRED_PRIVILEGES"));
             let (_, _, verb, on) = rows.remove(row);
             let operation = example::<$operation>(&Examples::default());
             assert_eq!(<$operation>::VERB.to_string(), verb, "{method} {path}");
@@ -246,7 +246,7 @@ async fn check_truth_table(with_local_user: bool) {
     ] {
         let run = format!("user passwd {name} --password-stdin");
         let said = first.run_with(&run, "violet tram under cheese\n", Default::default()).await;
-        assert!(said.err.contains("another password"), "{said:?}");
+        assert!(said.err.contains("a new password"), "{said:?}");
         let form = format!("name={name}&password=violet+tram+under+cheese");
         callers.push((who, first.sign_in(&form).await.unwrap()));
     }

@@ -40,7 +40,7 @@ async fn reveals(agent: &Agent, password: &str) {
 async fn a_secret_is_sealed_everywhere_and_opened_on_each_member() {
     let (first, second) = Agent::pair().await;
     assert_eq!(set_password(&first, "hunter2").await, "true");
-    assert_eq!(set_password(&first, "hunter2").await, "false", "the same says nothing new");
+    assert_eq!(set_password(&first, "hunter2").await, "false", "the same value is not a change");
     for words in [
         "settings list",
         "settings get storage/w1",

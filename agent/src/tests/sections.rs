@@ -84,7 +84,7 @@ async fn a_document_that_two_sides_made_wrong_together_is_held() {
     );
     assert_eq!(shown["in_force"], json!({"path": "/x", "type": "dir"}));
     let said = agent.run("settings get storage/x1").await;
-    assert!(said.err.contains("the latest state that fits"), "{said:?}");
+    assert!(said.err.contains("the last valid state"), "{said:?}");
     agent.do_it("settings settle storage/x1 type --take dir").await;
     let shown = agent.run("settings get storage/x1 --json").await.json();
     assert!(shown.get("faults").is_none() && shown.get("in_force").is_none(), "{shown}");
@@ -202,13 +202,13 @@ async fn all_settings_go_back_to_a_time_and_their_history_is_proven() {
     let listed = agent.do_it(&format!("settings list --at {then} --json")).await.json();
     assert_eq!(listed, serde_json::from_str::<Value>(&before).unwrap());
     let dry = agent.do_it(&format!("settings revert --all --at {then} --dry-run")).await;
-    assert!(dry.err.contains("3 documents would be as before"), "{dry:?}");
+    assert!(dry.err.contains("3 documents would be rolled back"), "{dry:?}");
     agent.do_it(&format!("settings revert --all --at {then}")).await;
     assert_eq!(agent.do_it("settings export").await.out, before);
     let early = agent.run("settings revert --all --at 2020-01-02T03:04:05Z").await;
     assert!(early.exit == Exit::Refused && early.err.contains("began at"), "{early:?}");
     let verified = agent.do_it("settings verify").await;
-    assert!(verified.err.contains("each is what its node has signed"), "{verified:?}");
+    assert!(verified.err.contains("all signatures are valid"), "{verified:?}");
 }
 
 #[tokio::test]

@@ -230,7 +230,7 @@ async fn conflicts_show_both_edits_and_the_whole_change_that_lost() {
         said.out.split_once("storages/nas1 size\n").map(|(_, rest)| rest).unwrap_or_default();
     assert!(shown.starts_with("  shows  "), "{said:?}");
     assert!(shown.contains("\n  lost   ") && shown.contains("with: set by="), "{said:?}");
-    assert!(said.err.contains("to settle one"), "{said:?}");
+    assert!(said.err.contains("to resolve one"), "{said:?}");
     let json = first.run("settings conflicts --json").await.json();
     let lost =
         &json.as_array().unwrap().iter().find(|c| c["field"] == "size").unwrap()["losers"][0];

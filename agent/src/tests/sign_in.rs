@@ -23,7 +23,7 @@ async fn a_link_signs_in_whoever_asked_for_it_and_only_once() {
     let home = agent.ask_with("GET /account", &cookie, "").await;
     assert!(
         home.body.contains(&format!("You are {}", super::own_name()))
-            && home.body.contains("You may do everything"),
+            && home.body.contains("You have all privileges"),
         "{home:?}"
     );
     let again = agent.sign_in(&form).await.unwrap_err();

@@ -57,7 +57,7 @@ pub(super) fn make_folder(backups: &Path) -> Result<(), StoreError> {
     let attempt = || -> io::Result<()> {
         match fs::symlink_metadata(backups) {
             Ok(found) if found.is_dir() => Ok(()),
-            Ok(_) => Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no folder")),
+            Ok(_) => Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a directory")),
             Err(_) => {
                 DirBuilder::new().recursive(true).mode(0o700).create(backups)?;
                 sync_folder_of(backups)

@@ -62,7 +62,7 @@ pub enum Unreadable {
     #[error("there is no backup at {}", .0.display())]
     Missing(PathBuf),
     /// The file is not a backup.
-    #[error("{} is no backup of peerage", .0.display())]
+    #[error("{} is not a peerage backup", .0.display())]
     Foreign(PathBuf),
     /// The file has the format of another version of peerage.
     #[error("{} has format {found}, and this version of peerage reads format {}", path.display(), super::header::FORMAT)]

@@ -15,7 +15,8 @@ use super::header::FORMAT;
 pub enum StoreError {
     /// Another agent is using the data directory.
     #[error(
-        "another agent {}uses the data folder {}: stop it first, or choose another folder with --data-dir",
+        "another agent {}uses the data directory {}: stop it first, or choose another directory \
+         with --data-dir",
         pid.map(|pid| format!("(pid {pid}) ")).unwrap_or_default(), folder.display()
     )]
     InUse {
@@ -67,7 +68,7 @@ pub enum StoreError {
     /// The files in the data directory are incomplete or inconsistent.
     #[error(
         "{what}. {}{bring}; or {}",
-        whose.as_ref().map(|whose| format!("The folder is that of {whose}. ")).unwrap_or_default(),
+        whose.as_ref().map(|whose| format!("The directory belongs to {whose}. ")).unwrap_or_default(),
         new_node(folder)
     )]
     Unfit {
@@ -139,12 +140,12 @@ impl Failure {
             Self::ReadOnly => {
                 "The file system is read-only, often after a disk error: see `dmesg`, repair and \
                  remount it, then restart the agent. Or the agent's unit does not let it write \
-                 there: `systemctl edit peerage`, and name the folder in ReadWritePaths=."
+                 there: `systemctl edit peerage`, and name the directory in ReadWritePaths=."
             }
             Self::Denied => "Give the agent's user access to it, then restart the agent.",
             Self::Foreign => {
-                "The agent follows no link in its data folder, and opens only plain files there: put \
-                 the file itself in its place, or remove what is not the agent's."
+                "The agent follows no symbolic links in its data directory, and opens only regular \
+                 files there: put the file itself in its place, or remove what is not the agent's."
             }
             Self::Device => {
                 "See `dmesg` for the health of the disk; restart the agent when it is well."
@@ -170,8 +171,8 @@ impl StoreError {
             Self::Failed { failure, .. } => failure.hint(),
             Self::Unfit { bring, .. } => bring,
             Self::Damaged(_) => {
-                "Restart the agent (`systemctl restart peerage`): it mends its journal from the other \
-                 members. Then make the backup again, or make it on another node."
+                "Restart the agent (`systemctl restart peerage`): it repairs its journal from the \
+                 other members. Then make the backup again, or make it on another node."
             }
             _ => Failure::Device.hint(),
         }

@@ -70,7 +70,7 @@ impl Drop for Folder {
     /// executes its program, so closing the file alone would keep the folder locked until then.
     fn drop(&mut self) {
         if let Err(error) = self.lock.unlock() {
-            tracing::warn!(%error, path = %self.path.display(), "the data folder stays locked");
+            tracing::warn!(%error, path = %self.path.display(), "the data directory stays locked");
         }
     }
 }

@@ -92,8 +92,8 @@ impl Home {
             Found::Missing => None,
             Found::Whole(_) | Found::Damaged => {
                 let file = path.join(about::NAME);
-                let what = "is damaged, or another node's; key and journal say whose folder it is, \
-                            and it is written anew";
+                let what = "is damaged or belongs to another node; it is rewritten from the key and the \
+                     journal";
                 warn!("{} {what}", file.display());
                 None
             }
@@ -214,7 +214,7 @@ fn fitting_key(
     let whose = |owner| whose::words(Some(image), owner, about);
     let file = path.join(key::NAME);
     let Some(owner) = journal.owner() else {
-        let what = "it does not say any more whose it is, and nothing else in the folder does";
+        let what = "it no longer identifies its node, and nothing else in the directory does";
         return Err(journal.unfit(what).of(whose(id_of(&found))));
     };
     let fresh = path.join(key::FRESH);
@@ -223,7 +223,7 @@ fn fitting_key(
         return Ok(key.clone());
     }
     if let Some(key) = KeyFile::read(&fresh)?.of(&owner) {
-        warn!(node = %owner.short(), "a change of this host's key was cut off, and is finished now");
+        warn!(node = %owner.short(), "a change of this host's key was interrupted, and is completed now");
         key::publish(path)?;
         return Ok(key.clone());
     }
@@ -302,10 +302,10 @@ fn tell(journal: &Journal, image: &Image, is_behind: bool) {
     let (torn, changes) = (journal.torn(), image.changes.len());
     if torn > 0 && !is_behind {
         warn!(
-            "the last {torn} bytes of the journal are no whole commit, and are kept as journal.torn; \
-             {changes} changes are left. After a power cut or a crash that is a commit that nobody \
-             was told of, and nothing is missing; else the disk lost it, and what it said comes back \
-             from the other members"
+            "the last {torn} bytes of the journal are an incomplete commit, and are kept as \
+             journal.torn; {changes} changes are left. After a power failure or a crash, that \
+             commit was never acknowledged and nothing is missing; otherwise the disk lost it, and \
+             it is recovered from the other members"
         );
     }
 }

@@ -53,7 +53,7 @@ impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut parts = Vec::new();
         if self.header {
-            parts.push("its beginning, which says whose it is".to_owned());
+            parts.push("its header, which identifies the node".to_owned());
         }
         if !self.meta.is_empty() {
             parts.push(format!("what was kept as {}", self.meta.join(", ")));
@@ -67,7 +67,7 @@ impl fmt::Display for Damage {
             parts.push(format!("the change {} {seq}{more}", writer.node.short()));
         }
         if self.floor {
-            parts.push("what the members had agreed to forget".to_owned());
+            parts.push("the garbage-collection watermark".to_owned());
         }
         if self.unnamed > 0 {
             let stretches = if self.unnamed == 1 { "stretch" } else { "stretches" };

@@ -183,7 +183,7 @@ fn damage_before_the_last_commit_is_named_and_no_vector_covers_it() {
     assert_eq!(disk.load().unwrap().damage.changes, vec![]);
     disk.tidy().unwrap();
     let lost = Damage { meta: vec!["name".into()], ..Damage::default() };
-    assert_eq!(disk.load().unwrap().damage, lost, "a name stays lost in a file written anew");
+    assert_eq!(disk.load().unwrap().damage, lost, "lost metadata is still reported after a rewrite");
     disk.commit(&[Write::Mended]).unwrap();
     assert!(disk.load().unwrap().damage.is_none());
     assert!(dir.path().join("journal.damaged").exists());
@@ -202,7 +202,7 @@ fn a_disk_that_lost_a_change_does_not_stand_on_what_was_agreed() {
     assert_eq!(disk.load().unwrap().floor, Floor::default());
     disk.commit(&[Write::Mended]).unwrap();
     disk.commit(&[change(9, 2)]).unwrap();
-    assert_eq!(disk.load().unwrap().floor, Floor::default(), "it has to take all over first");
+    assert_eq!(disk.load().unwrap().floor, Floor::default(), "it has to resync first");
 }
 
 #[test]

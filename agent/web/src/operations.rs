@@ -27,11 +27,11 @@ pub(super) async fn show(view: View, request: Request) -> Response {
         }
     }
     let content = html! {
-        header.head { h1 { "For programs" } }
+        header.head { h1 { "API" } }
         div.stack lang="en" {
         section.panel { div.body {
             p {
-                "Programs ask this node over HTTPS, with a token that "
+                "Programs call this node's API over HTTPS, with a token that "
                 code { "peerage token create" }
                 " prints. On the host itself they need none: "
                 code { "curl --unix-socket /run/peerage/peerage.sock http://peerage/api/v1/status" }
@@ -51,7 +51,7 @@ pub(super) async fn show(view: View, request: Request) -> Response {
         }
         }
     };
-    view.page("For programs", Width::Wide, &content)
+    view.page("API", Width::Wide, &content)
 }
 
 fn described(operation: &Description, host: &str) -> Markup {
@@ -63,11 +63,11 @@ fn described(operation: &Description, host: &str) -> Markup {
                 span.soft { (coded(&operation.summary)) }
             }
             @for paragraph in operation.text.split("\n\n") { p { (coded(paragraph)) } }
-            p { "It takes the right " code { (operation.verb) } "." }
+            p { "Requires the privilege " code { (operation.verb) } "." }
             @if !operation.fields.is_empty() {
                 div.scroll {
                     table {
-                        thead { tr { th { "Field" } th { "In" } th { "What it is" } } }
+                        thead { tr { th { "Field" } th { "In" } th { "Description" } } }
                         tbody { @for field in &operation.fields { (row(field)) } }
                     }
                 }
@@ -86,7 +86,7 @@ fn row(field: &Field) -> Markup {
     };
     html! {
         tr {
-            td { code { (field.name) } @if field.is_required { " (needed)" } }
+            td { code { (field.name) } @if field.is_required { " (required)" } }
             td { (place) }
             td { (coded(&field.text)) }
         }

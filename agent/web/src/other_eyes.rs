@@ -58,7 +58,7 @@ fn user(policy: &Policy, id: &str) -> Option<Caller> {
 
 /// Returns the error for a write during impersonation.
 pub(super) fn only_looks() -> ApiError {
-    let message = "you see the pages as another user does, and change nothing meanwhile";
+    let message = "you are viewing the web UI as another user, and cannot change anything meanwhile";
     ApiError::new(ErrorCode::Refused, message).hint("go back to your own view first")
 }
 

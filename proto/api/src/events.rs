@@ -84,7 +84,7 @@ impl Gap {
     /// Creates the gap for a cursor from a previous run of the agent, or from another agent.
     pub fn of_another_run(from: String, to: String) -> Self {
         let message = format!(
-            "what came after {from} is not known: the agent was started anew since, or {from} is of \
+            "what came after {from} is not known: the agent has restarted since, or {from} is of \
              another agent"
         );
         Self { missed: None, from, to, message }

@@ -15,11 +15,10 @@ use super::{ErrorCode, Kind, Place};
 pub const OPENAPI: &str = "/api/v1/openapi.json";
 
 /// The introduction of the document (`info.description`).
-const ABOUT: &str = "Every node of a Data Center answers these operations, also for the others: \
-                     /api/v1/nodes/NAME/status is /api/v1/status of the node NAME. An operation with \
-                     a field that it does not know is refused; answers may have further fields in \
-                     later versions. On the unix socket of a host no credentials are needed: the \
-                     agent knows the process that asks.";
+const ABOUT: &str = "Every node of a cluster serves these operations, also on behalf of the others: \
+     /api/v1/nodes/NAME/status is /api/v1/status of the node NAME. A request with an unknown field \
+     is rejected; responses may gain fields in later versions. No credentials are needed on a \
+     host's unix socket, where the agent identifies the calling process.";
 
 /// Returns the OpenAPI document of an agent of this version.
 pub fn document(version: &str) -> Value {
@@ -54,7 +53,7 @@ pub fn document(version: &str) -> Value {
                     "type": "apiKey",
                     "in": "cookie",
                     "name": COOKIE_NAME,
-                    "description": "The ticket of whoever has signed in at /sign-in.",
+                    "description": "The session ticket from signing in at /sign-in.",
                 },
             },
         },
@@ -121,10 +120,10 @@ fn body(fields: &[&Field]) -> Value {
 /// Returns an operation's responses, by HTTP status.
 fn answers(described: &Description) -> Map<String, Value> {
     let mut answers = Map::new();
-    let mut done = json!({"description": "What was asked for.", "content": content(described)});
+    let mut done = json!({"description": "Success.", "content": content(described)});
     if described.has_stamp {
         done["headers"] = json!({"ETag": {
-            "description": "The `etag` of the answer, in quotes. `If-Match` takes it back.",
+            "description": "The `etag` of the response, in quotes. Pass it as `If-Match`.",
             "schema": {"type": "string"},
         }});
     }
@@ -155,11 +154,11 @@ fn content(described: &Description) -> Value {
             "properties": {
                 "id": {
                     "type": "string",
-                    "description": "The place in the stream, which `Last-Event-ID` takes back.",
+                    "description": "The stream cursor. Pass it as `Last-Event-ID` to resume.",
                 },
                 "data": {
                     "type": "string",
-                    "description": "An item, or a gap for items that this reader does not get.",
+                    "description": "An item, or a gap for items that this reader has missed.",
                     "contentMediaType": "application/json",
                     "contentSchema": {"anyOf": [
                         described.output,
@@ -261,7 +260,7 @@ mod tests {
         let mut all: Vec<_> = codes.iter().map(|c| c["const"].as_str().unwrap()).collect();
         documented.sort();
         all.sort();
-        assert_eq!(documented, all, "a code that no agent tells is skipped in the schema");
+        assert_eq!(documented, all, "a code that no agent returns is skipped in the schema");
     }
 
     fn collect(value: &Value, references: &mut Vec<String>) {

@@ -87,7 +87,7 @@ impl Loss {
                 "look at `peerage members`, and leave once one of them answers"
             }
         };
-        format!("{first}; to give it all up: `peerage leave --force`")
+        format!("{first}; to discard the data: `peerage leave --force`")
     }
 }
 
@@ -99,20 +99,20 @@ impl fmt::Display for Loss {
             Lacking::Last => {
                 return write!(
                     f,
-                    "this node is the last member of {datacenter}: if it leaves, the Data Center \
-                     is gone, with {documents}"
+                    "this node is the last member of {datacenter}: if it leaves, the cluster is \
+                     gone, with {documents}"
                 );
             }
             Lacking::Unreached { away } => write!(
                 f,
-                "no other member of {datacenter} is reached ({}), so nobody is known to hold what \
-                 this node holds: {documents}",
+                "no other member of {datacenter} is reachable ({}), so this node's data may exist \
+                 nowhere else: {documents}",
                 listed(away)
             )?,
             Lacking::Unconfirmed { asked } => write!(
                 f,
-                "no other member of {datacenter} confirmed that it holds what this node holds \
-                 ({} did not answer): {documents}",
+                "no other member of {datacenter} confirmed that it has this node's data ({} did \
+                 not answer): {documents}",
                 listed(asked)
             )?,
         }
@@ -184,7 +184,7 @@ mod tests {
         let loss = Loss::of(&last, &[], true, &Vector::default()).expect("all is lost");
         assert_eq!(
             loss.to_string(),
-            "this node is the last member of north: if it leaves, the Data Center is gone, with 1 \
+            "this node is the last member of north: if it leaves, the cluster is gone, with 1 \
              document"
         );
         assert!(loss.hint().contains("export") && loss.hint().contains("leave --force"));
@@ -208,8 +208,8 @@ mod tests {
         let loss = Loss::of(&replica, &[], false, &seen).expect("nobody is reached");
         assert_eq!(
             loss.to_string(),
-            "no other member of north is reached (pve-2, pve-3), so nobody is known to hold what \
-             this node holds: 8 documents; not known to be elsewhere: what was last written here to \
+            "no other member of north is reachable (pve-2, pve-3), so this node's data may exist \
+             nowhere else: 8 documents; not known to be elsewhere: what was last written here to \
              storage/nas0, storage/nas1, storage/nas2, storage/nas3, storage/nas4 and 2 more"
         );
     }

@@ -297,17 +297,17 @@ codes! {
     /// The cause of a [`Refusal`].
     RefusalCode: u32, "A cause that only a newer version knows.";
     /// The peer belongs to another cluster.
-    WrongDataCenter = 1, "a member of another Data Center";
+    WrongDataCenter = 1, "a member of another cluster";
     /// The peer does not know this node.
     NotMember = 2, "not a member";
     /// This node was removed.
-    Removed = 3, "removed from the Data Center";
+    Removed = 3, "removed from the cluster";
     /// This node left.
-    Left = 4, "left the Data Center";
+    Left = 4, "left the cluster";
     /// The two nodes share no version of the protocol.
-    Version = 5, "of a version that cannot be spoken with";
+    Version = 5, "of an incompatible version";
     /// The peer is standalone.
-    Standalone = 6, "asking a node that is in no Data Center";
+    Standalone = 6, "connecting to a standalone node";
     /// Another live host has the same key.
     DuplicateIdentity = 7, "another host with the same identity is alive";
     /// The peer is at capacity; try later.
@@ -333,9 +333,9 @@ codes! {
     /// The hello or its response timed out.
     TooSlow = 5, "the answer did not come in time";
     /// The peer read too slowly, and the send queue overflowed.
-    Overrun = 6, "the peer takes less than is sent to it";
+    Overrun = 6, "the peer reads too slowly";
     /// The node is leaving the cluster.
-    Leaving = 7, "the node leaves the Data Center";
+    Leaving = 7, "the node leaves the cluster";
     /// The peer was removed from the cluster.
     Removed = 8, "the peer was removed";
     /// The connection is no longer needed.
@@ -358,7 +358,7 @@ codes! {
     /// The stream took too long.
     TooSlow = 4, "too slow";
     /// The message is unknown because the peer runs a newer version.
-    Unknown = 5, "in words that only a newer version knows";
+    Unknown = 5, "a message that only a newer version knows";
 }
 
 /// The type of a stream, given by its first byte.

@@ -271,7 +271,7 @@ impl Change {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// The envelope is truncated or has an unknown version.
-    #[error("no change of version {VERSION}")]
+    #[error("not a change of format version {VERSION}")]
     Envelope,
     /// The body cannot be decoded.
     #[error("the body of a change is {0}")]
@@ -281,7 +281,7 @@ pub enum ChangeError {
     Signature(#[from] BadSignature),
     /// The content is invalid, such as an impossible sequence number or time, or a value nested too
     /// deeply.
-    #[error("a change says {0}")]
+    #[error("invalid change: {0}")]
     Content(&'static str),
 }
 
@@ -439,7 +439,7 @@ impl SignedChange {
             value.as_ref().is_some_and(|value| said.hash != hash(value))
         };
         if change.apart.values().zip(&values).any(is_other) {
-            return Err(ChangeError::Content("a value that its writer did not sign"));
+            return Err(ChangeError::Content("a value does not match its signed hash"));
         }
         let change = Self::of(change, envelope, &values, body, bytes);
         change.check()?;
@@ -459,20 +459,20 @@ impl SignedChange {
             false => CHANGE_BYTES_MAX,
         };
         if self.size_bytes() > size_max {
-            return Err(ChangeError::Content("more than fits into one change"));
+            return Err(ChangeError::Content("it exceeds the size limit"));
         }
         let ends = |field: &Field| field.as_str() != PASSING_FIELD;
         if is_small_record(&change.path) && (change.remove || change.unset.iter().any(ends)) {
-            return Err(ChangeError::Content("that a record of the Data Center ends"));
+            return Err(ChangeError::Content("it deletes a system record or one of its fields"));
         }
         if change.names().count() > named_max(&change.path) {
-            return Err(ChangeError::Content("that it saw more changes than one change names"));
+            return Err(ChangeError::Content("it references too many other changes"));
         }
         if change.set.len() > FIELDS_MAX {
-            return Err(ChangeError::Content("more fields than a document has"));
+            return Err(ChangeError::Content("it sets too many fields"));
         }
         if change.is_testimony() && !change.has_true_testimony() {
-            return Err(ChangeError::Content("of a member what that member did not sign"));
+            return Err(ChangeError::Content("its equivocation evidence is invalid"));
         }
         Ok(())
     }
@@ -672,16 +672,16 @@ fn read<'b>(body: &[u8], behind: &'b [u8]) -> Result<(Change, Vec<Behind<'b>>), 
         behind => codec::decode(behind, CHANGE_BYTES_MAX)?,
     };
     if values.len() != change.apart.len() {
-        return Err(ChangeError::Content("more or fewer values than it has hashes of"));
+        return Err(ChangeError::Content("the number of values does not match the number of hashes"));
     }
     // With a non-canonical encoding, omitting a value could make the change larger.
     if values.is_empty() != behind.is_empty()
         || !values.is_empty() && !codec::is_form_of(&values, behind)
     {
-        return Err(ChangeError::Content("values in a form that no writer gives them"));
+        return Err(ChangeError::Content("its values are not canonically encoded"));
     }
     if change.apart.keys().any(|field| change.set.contains_key(field)) {
-        return Err(ChangeError::Content("two values of one field"));
+        return Err(ChangeError::Content("it sets one field twice"));
     }
     let mut set = Vec::with_capacity(change.set.len() + values.len());
     set.extend(mem::take(&mut change.set));
@@ -699,22 +699,22 @@ fn read<'b>(body: &[u8], behind: &'b [u8]) -> Result<(Change, Vec<Behind<'b>>), 
 /// Checks that the content of a change is well-formed.
 fn check(change: &Change) -> Result<(), ChangeError> {
     if !saw_what_it_could(change) {
-        return Err(ChangeError::Content("that it saw what it does not touch, or itself"));
+        return Err(ChangeError::Content("its causal context is invalid"));
     }
     if change.dot.seq == 0 || change.dot.seq > SEQ_MAX {
-        return Err(ChangeError::Content("a number that no change of a writer has"));
+        return Err(ChangeError::Content("its sequence number is out of range"));
     }
     if change.before.is_some() != (change.dot.seq > 1) {
-        return Err(ChangeError::Content("not which change of its writer was before it"));
+        return Err(ChangeError::Content("its hash of the previous change is missing or unexpected"));
     }
     if change.commit.is_some_and(|commit| !commit.fits(change.dot.seq)) {
-        return Err(ChangeError::Content("that it belongs to a commit which it cannot be of"));
+        return Err(ChangeError::Content("its commit range is invalid"));
     }
     if change.at.wall_ms() > WALL_MS_MAX {
-        return Err(ChangeError::Content("that it was made after the year 9999"));
+        return Err(ChangeError::Content("its time is after the year 9999"));
     }
     if change.set.values().any(|value| codec::json_depth(value) > codec::JSON_DEPTH_MAX) {
-        return Err(ChangeError::Content("a value that nests too deep"));
+        return Err(ChangeError::Content("a value is nested too deeply"));
     }
     match change.trial.as_ref().and_then(|trial| trial.fault(change)) {
         Some(fault) => Err(ChangeError::Content(fault)),

@@ -283,7 +283,7 @@ fn latest<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Agreed>, D::Error> {
     let latest = Vec::<Agreed>::deserialize(from)?;
     match latest.len() {
         0..=LATEST_MAX => Ok(latest),
-        found => Err(D::Error::custom(format!("{found} latest cuts; {LATEST_MAX} is the most"))),
+        found => Err(D::Error::custom(format!("{found} recent GC rounds; the maximum is {LATEST_MAX}"))),
     }
 }
 

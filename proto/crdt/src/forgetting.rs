@@ -130,7 +130,7 @@ fn a_change_is_told_until_what_superseded_it_is_on_disk() {
     let before = node.bytes();
     node.committed(&outputs.commit);
     assert_eq!(dots(&node), [Dot { seq: 2, ..first.dot }]);
-    assert!(node.bytes() < before, "what is forgotten takes no room");
+    assert!(node.bytes() < before, "an evicted change frees its space");
 }
 
 /// A node receives a change whose predecessor was lost with its writer. The version vector does not
@@ -187,7 +187,7 @@ fn a_write_that_names_less_is_heard_once_the_cut_is_added() {
     assert!(again.removals_seen.is_empty());
     let mut deaf = y.returned(Holdings::default(), now(9000)).replica;
     keep(&mut deaf, std::slice::from_ref(&again));
-    assert!(!deaf.document(&path()).unwrap().exists(), "without the cut the write is hidden");
+    assert!(!deaf.document(&path()).unwrap().exists(), "without the GC round the write is hidden");
     assert!(!y.floor().rests_on(late.stored_floor().mark().id), "it takes no push from there yet");
     add(&mut y, &cut);
     assert!(y.floor().rests_on(late.stored_floor().mark().id));

@@ -41,7 +41,7 @@ impl fmt::Display for Full {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { path, more, live, limit, history, largest } = self;
         let what =
-            if path.is_reserved() { "the Data Center's own records" } else { "the settings" };
+            if path.is_reserved() { "the cluster's system records" } else { "the settings" };
         let (live, limit, more) = (Bytes(*live), Bytes(*limit), Bytes(*more));
         write!(f, "{what} are full: {live} of {limit} live, and this would be {more} more")?;
         for (index, holder) in largest.iter().enumerate() {
@@ -50,7 +50,7 @@ impl fmt::Display for Full {
         }
         match history {
             0 => Ok(()),
-            history => write!(f, ". History takes {}, and yields by itself", Bytes(*history)),
+            history => write!(f, ". History takes {}, and is evicted automatically", Bytes(*history)),
         }
     }
 }

@@ -310,7 +310,7 @@ fn history_keeps_its_bound_and_what_it_forgot_is_not_taken_for_new() {
                 StoreOp::Seen(writer, seq) => drop(seen.raise(writer, seq)),
                 StoreOp::Tally(_) => {}
                 StoreOp::Cut(_) | StoreOp::Floor(_) => {
-                    unreachable!("nobody agrees on anything here")
+                    unreachable!("this test runs no GC rounds")
                 }
             }
         }

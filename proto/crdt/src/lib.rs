@@ -156,7 +156,7 @@ impl Commit {
 
 /// The effects of one input. The caller commits first, then sends and notifies.
 #[derive(Debug, Default)]
-#[must_use = "a change that is not committed is lost, one that is not sent arrives late"]
+#[must_use = "changes are lost unless committed, and arrive late unless sent"]
 pub struct Outputs {
     /// Must be stored before the other outputs are acted on. Report success with
     /// [`Replica::committed`].

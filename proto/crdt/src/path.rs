@@ -42,7 +42,7 @@ pub enum NameError {
     #[error("{0} is empty")]
     Empty(&'static str),
     /// The name exceeds the length limit.
-    #[error("{what} is {found} bytes long; {bound} is the most")]
+    #[error("{what} is {found} bytes long; the maximum is {bound}")]
     TooLong {
         /// The kind of name: path or field name.
         what: &'static str,
@@ -53,7 +53,7 @@ pub enum NameError {
     },
     /// The name contains a character that is not allowed.
     #[error(
-        "{what} {text:?} holds {found:?}; letters, digits and . _ - : + = , ~ @ are allowed{}",
+        "{what} {text:?} contains {found:?}; letters, digits and . _ - : + = , ~ @ are allowed{}",
         if *.what == "the path" { ", with / between the parts" } else { "" }
     )]
     Character {
@@ -66,7 +66,7 @@ pub enum NameError {
     },
     /// The name contains an invisible character.
     #[error(
-        "{what} {text:?} holds the invisible character U+{:04X}: write it without that",
+        "{what} {text:?} contains the invisible character U+{:04X}: remove it",
         u32::from(*.found)
     )]
     Invisible {
@@ -78,7 +78,7 @@ pub enum NameError {
         found: char,
     },
     /// The name contains a combining mark, such as an accent, without a base character.
-    #[error("{what} {text:?} has the mark U+{:04X} where there is no letter to bear it", u32::from(*.found))]
+    #[error("{what} {text:?} has the combining mark U+{:04X} without a letter before it", u32::from(*.found))]
     Mark {
         /// The kind of name: path or field name.
         what: &'static str,
@@ -96,7 +96,7 @@ pub enum NameError {
     #[error("the path {0:?} has an empty part, or one that is only dots; write it as storage/nas1")]
     Part(String),
     /// The path is reserved for system records.
-    #[error("paths that open with @ are kept for the Data Center's own records")]
+    #[error("paths that start with @ are reserved for the cluster's system records")]
     Reserved,
 }
 

@@ -59,7 +59,7 @@ fn a_superseded_value_gives_its_room_back_though_its_change_still_shows() {
         assert!(room.live < (n + 1) * (LARGE + 800), "{room:?}");
     }
     let before = node.room().settings;
-    assert!(before.history > 400_000, "history has the room that nothing else needs: {before:?}");
+    assert!(before.history > 400_000, "history uses the spare quota: {before:?}");
     // Under pressure, as many documents fit in total as if there were no history.
     let (all, _) = fill(&mut node);
     assert!(all > 100, "only {all} fit");
@@ -152,7 +152,7 @@ fn what_was_superseded_gives_its_room_back_when_room_is_needed() {
     let room = node.room();
     assert!(room.settings.live < 40_000 && room.settings.total() <= 1_000_000, "{room:?}");
     let kept = node.document(&at("logs/3")).unwrap().history().count();
-    assert!(kept > 20, "history has the room that nothing else needs: {kept}");
+    assert!(kept > 20, "history uses the spare quota: {kept}");
     // Under pressure, live changes take priority and the oldest history is evicted first.
     fill(&mut node);
     let room = node.room();
@@ -205,7 +205,7 @@ fn how_a_field_stood_is_not_claimed_where_history_let_go_of_it() {
     let (then, unknown) = document.at_time(9_500, 20_000, Trials::AsThen);
     assert_eq!((then.get(&field(0)), unknown), (Some(&json!(8)), [].into()));
     let (_, unknown) = document.at_time(9_500, 9_900, Trials::AsThen);
-    assert_eq!(unknown, [&field(0)].into(), "a change that is dated ahead tells no time");
+    assert_eq!(unknown, [&field(0)].into(), "the time of a future-dated change is unknown");
 }
 
 /// One member must not be able to exhaust every node's memory by ignoring the quota.
@@ -348,7 +348,7 @@ fn the_data_centers_own_records_have_room_of_their_own() {
     let refused = (60..1000)
         .find_map(|n| write(&mut node, &at(&format!("@invite/{n}")), say("name", "n")).err());
     let words = refused.expect("there is a bound").to_string();
-    assert!(words.contains("own records are full") && words.contains("@invite"), "{words}");
+    assert!(words.contains("system records are full") && words.contains("@invite"), "{words}");
     for n in 0..60 {
         write(&mut node, &at(&format!("@member/{n}")), say("removed", "by root")).unwrap();
     }
@@ -382,7 +382,7 @@ fn a_store_that_is_nearly_full_is_told_of_until_there_is_clearly_more_room() {
     let told = |live, stands| room(live).shortage(stands).is_some();
     assert_eq!([949, 950, 2000].map(|live| told(live, false)), [false, true, true]);
     assert_eq!([899, 900, 949].map(|live| told(live, true)), [false, true, true]);
-    assert_eq!(room(950).shortage(false), room(2000).shortage(true), "it is told once");
+    assert_eq!(room(950).shortage(false), room(2000).shortage(true), "the message stays the same");
 }
 
 #[test]

@@ -77,7 +77,7 @@ impl Replica {
     /// [complete](Holdings::is_whole). All local changes must be durable.
     #[must_use]
     pub fn returned(&self, theirs: Holdings, now: Now) -> Return {
-        debug_assert!(self.undurable.is_empty(), "a return follows on a commit");
+        debug_assert!(self.undurable.is_empty(), "a resync requires all changes to be durable");
         let Holdings { changes, mut vector, mut tallies, floor } = theirs;
         tallies.retain(|tally| tally.is_signed(self.datacenter));
         tallies.extend(self.tallies.values().map(|tally| Tally::clone(tally)));

@@ -80,8 +80,8 @@ impl Room {
         let short = self.settings.live >= self.limit / 100 * percent;
         short.then(|| {
             format!(
-                "the settings are nearly full: of the {} that may live, more than {AMPLE_PERCENT} % \
-                 do; what adds to them will be refused",
+                "the settings are nearly full: of the {} allowed, more than {AMPLE_PERCENT} % is \
+                 in use; writes that exceed the quota will be refused",
                 Bytes(self.limit)
             )
         })

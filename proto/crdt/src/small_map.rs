@@ -29,7 +29,7 @@ enum Entries<K, V> {
     /// Used once a map with [`FEW_MAX`] or more entries is mutated.
     #[expect(
         clippy::box_collection,
-        reason = "in a document most maps are rows, which are smaller"
+        reason = "most maps are slices, and boxing keeps the enum small"
     )]
     Tree(Box<BTreeMap<K, V>>),
 }

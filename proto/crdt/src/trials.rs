@@ -115,7 +115,7 @@ mod tests {
         assert_ne!(
             other.document(&path()).unwrap().tag(),
             tag,
-            "who looked before must look again"
+            "expiry changes the tag"
         );
         assert_eq!((other.trials_due(), other.conflicts().count()), (None, 0));
 

@@ -117,6 +117,6 @@ fn restated(dropped: &SignedChange) -> Option<Edit> {
 }
 
 fn saying(field: &str, value: Value) -> Edit {
-    let field = field.parse().expect("a word is the name of a field");
+    let field = field.parse().expect("the field name is valid");
     Edit { set: [(field, value)].into(), ..Edit::default() }
 }

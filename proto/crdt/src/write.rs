@@ -88,7 +88,7 @@ pub enum WriteError {
     #[error("{0} is to be written twice at once")]
     Twice(Path),
     /// A limit on size, count or nesting depth is exceeded.
-    #[error("{of}: {what} would be {size}; {bound} is the most")]
+    #[error("{of}: {what} would be {size}; the maximum is {bound}")]
     Bound {
         /// The document's path, or a description of the commit.
         of: String,
@@ -100,7 +100,7 @@ pub enum WriteError {
         bound: usize,
     },
     /// Peers would reject the change as invalid.
-    #[error("{path}: the change would say {why}")]
+    #[error("{path}: {why}")]
     Unfit {
         /// The document.
         path: Path,
@@ -135,7 +135,7 @@ impl Replica {
     ) -> Result<(Written, Outputs), WriteError> {
         let edits = vec![(path.clone(), edit)];
         let (mut written, outputs) = self.write_all(edits, actor, incarnation, now)?;
-        Ok((written.pop().expect("one edit, one answer"), outputs))
+        Ok((written.pop().expect("one result per edit"), outputs))
     }
 
     /// Atomically writes to several documents as the local node. Returns one result per edit, in

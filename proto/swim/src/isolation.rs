@@ -163,8 +163,8 @@ impl Isolation {
 }
 
 /// Advice for the case that addresses changed on both sides, so that neither finds the other.
-pub const MEET: &str = "if addresses changed, get fresh Join Information on one of them (`peerage \
-                        invite`), then here `peerage meet TOKEN`";
+pub const MEET: &str = "if addresses changed, get fresh Join Information on one of them (`peerage invite`), then here \
+     `peerage reconnect TOKEN`";
 
 impl fmt::Display for Isolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -271,7 +271,7 @@ mod tests {
         let all = [never(State::Down), never(State::Down)];
         let isolation = Sight::of(&all, &up()).isolation.expect("it is alone");
         assert_eq!(isolation.to_string(), "this node reaches nobody since its agent started");
-        assert!(isolation.hint().contains("peerage meet TOKEN"), "{}", isolation.hint());
+        assert!(isolation.hint().contains("peerage reconnect TOKEN"), "{}", isolation.hint());
         // In the first seconds, the state of every member is still unknown.
         assert_eq!(said(&[never(State::Unknown), never(State::Unknown)], &up()), None);
     }

@@ -67,8 +67,8 @@ pub enum LinkError {
     Reserved(String),
     /// The address is link-local, so it means a different host on each network segment.
     #[error(
-        "{0:?} holds on one cable only, and other hosts cannot tell on which: give an address of \
-         the network instead"
+        "{0:?} is link-local, and other hosts cannot know on which interface to use it: give a \
+         routable address instead"
     )]
     LinkLocal(String),
     /// The priority is invalid.

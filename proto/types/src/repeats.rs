@@ -170,7 +170,7 @@ mod tests {
         // The next repetition was due after 120 seconds, and the line was absent for another 120.
         assert_eq!(repeats.comes("a", at(400)).unwrap().unsaid, 0);
         assert!(repeats.comes("a", at(420)).is_none());
-        assert!(repeats.comes("a", at(460)).is_some(), "it begins anew after 60 seconds");
+        assert!(repeats.comes("a", at(460)).is_some(), "the backoff restarts at 60 seconds");
     }
 
     /// Join attempts from 200 addresses must not cause 200 lines.

@@ -55,7 +55,7 @@ impl std::error::Error for Altered {}
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TypedError {
     /// The text begins like JSON but is not valid JSON.
-    #[error("it opens as JSON and is none: {0}; a text that opens so is written in double quotes")]
+    #[error("it looks like JSON but is not valid: {0}; to pass it as a string, put it in double quotes")]
     NotJson(String),
     /// A JSON object has a duplicate key.
     #[error("{0}: one of the two values would be lost")]
@@ -121,7 +121,7 @@ impl<'de> Visitor<'de> for UniqueVisitor {
         while let Some(name) = map.next_key::<String>()? {
             map.next_value::<Unique>()?;
             if names.contains(&name) {
-                let words = format!("the name {:?} stands twice in one object", cut(&name));
+                let words = format!("the key {:?} appears twice in one object", cut(&name));
                 return Err(A::Error::custom(words));
             }
             names.insert(name);
@@ -337,7 +337,7 @@ mod tests {
     fn a_name_that_stands_twice_is_refused_wherever_it_is() {
         for twice in [r#"{"a":1,"a":2}"#, r#"[{"b":{"a":1,"c":[],"\u0061":1}}]"#] {
             let error = sent::<Value>(twice).unwrap_err().to_string();
-            assert!(error.contains("the name \"a\" stands twice"), "{error}");
+            assert!(error.contains("the key \"a\" appears twice"), "{error}");
             assert!(matches!(typed(twice), Err(TypedError::Twice(_))), "{twice}");
         }
         for once in [r#"{"a":{"a":1},"b":{"a":2.5,"c":null,"d":[true,-1,"a","a"]}}"#, "[]"] {

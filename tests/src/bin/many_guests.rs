@@ -158,7 +158,7 @@ fn real(kit: &Kit, idle: Duration) {
     let processes = [
         ("the agent with guests off", other.agent()),
         ("the agent with all engines", host.agent()),
-        ("its hands", hands(host)),
+        ("its helper", hands(host)),
     ];
     let before = processes.map(|(_, pid)| cpu_seconds(pid));
     thread::sleep(idle);
@@ -182,5 +182,5 @@ fn hands(host: &Host) -> u32 {
         fs::read_to_string(format!("/proc/{pid}/cgroup"))
             .is_ok_and(|it| unified(&it) == unified(&group))
     };
-    pids.into_iter().find(is_hands).expect("the hands run")
+    pids.into_iter().find(is_hands).expect("the helper runs")
 }

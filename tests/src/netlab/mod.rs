@@ -178,7 +178,7 @@ impl Lab {
         let done = self.hosts[host].ip(&self.layout.renumber_commands(number));
         done.expect("a host takes other addresses");
         let done = (0..self.hosts.len()).try_for_each(|host| self.introduce(host));
-        done.expect("hosts are told of a neighbour");
+        done.expect("hosts accept neighbour entries");
     }
 
     fn set_port(&self, host: usize, network: usize, state: &str) {

@@ -198,7 +198,7 @@ impl Host {
             Effect::LetIn(node) => {
                 let known = self.disk.removed().contains(node) || self.heard_removed.contains(node);
                 return hold(Promise::RemovedStaysRemoved, !known, || {
-                    format!("{node:?} was let in where its removal is known")
+                    format!("{node:?} was admitted although its removal is known")
                 });
             }
             Effect::Send { body: Body::Push(change, _) | Body::Refusal(change), .. } => {
@@ -218,7 +218,7 @@ impl Host {
             _ => None,
         };
         hold(Promise::CommitBeforeSpeech, missing.is_none(), || {
-            format!("{} was told and is not on the disk", missing.unwrap_or_default())
+            format!("{} was revealed but is not on the disk", missing.unwrap_or_default())
         })
     }
 }

@@ -40,7 +40,7 @@ fn who_came_beyond_the_uses_is_told_everywhere_and_lets_nobody_in_until_it_is_ac
     for agent in fleet.iter() {
         let row = until("it is flagged", LATER, || row(agent, "pve-4"), |r| r["accepted"] == false);
         let why = row["unaccepted"].as_str().unwrap_or_default();
-        assert!(why.contains("admits 1 node, and pve-3 came by it before"), "{row}");
+        assert!(why.contains("admits 1 node, and pve-3 used it before"), "{row}");
         let message = row["message"].as_str().unwrap_or_default();
         assert!(message.contains("peerage members accept pve-4"), "{row}");
         for other in ["pve-1", "pve-2", "pve-3"] {
@@ -55,7 +55,7 @@ fn who_came_beyond_the_uses_is_told_everywhere_and_lets_nobody_in_until_it_is_ac
     let notices = fleet[3].status()["notices"].to_string();
     assert!(notices.contains("peerage members accept pve-4"), "{notices}");
 
-    fleet[3].cli(&["invite"]).exits(REFUSED).says(&["pve-3 came by it before", "accept pve-4"]);
+    fleet[3].cli(&["invite"]).exits(REFUSED).says(&["pve-3 used it before", "accept pve-4"]);
     fleet[3].cli(&["members", "accept", "pve-4"]).exits(REFUSED).says(&["not accepted itself"]);
     fleet[2].cli(&["members", "accept", "pve-9"]).exits(3);
     fleet[0]
@@ -64,7 +64,7 @@ fn who_came_beyond_the_uses_is_told_everywhere_and_lets_nobody_in_until_it_is_ac
     let reveal = |agent: &Agent| agent.cli(&["settings", "get", "app/db", "--reveal"]);
     until("the others get the key", LATER, || reveal(&fleet[2]).code, |code| *code == 0);
     fleet.converged();
-    reveal(&fleet[3]).exits(REFUSED).says(&["key does not open"]);
+    reveal(&fleet[3]).exits(REFUSED).says(&["cannot decrypt key"]);
 
     fleet[2].cli(&["members", "accept", "pve-4"]).exits(0).says(&["pve-4 is accepted"]);
 
@@ -72,7 +72,7 @@ fn who_came_beyond_the_uses_is_told_everywhere_and_lets_nobody_in_until_it_is_ac
         until("it is whole", LATER, || row(agent, "pve-4"), |row| row["accepted"] == true);
         let told = || agent.cli(&["events"]).exits(0).stdout;
         let accepted = format!("pve-4 was accepted: {} on pve-3", own_name());
-        until("it is told", LATER, told, |told| told.contains(&accepted));
+        until("it is reported", LATER, told, |told| told.contains(&accepted));
     }
     let notices = || fleet[3].status()["notices"].to_string();
     until("nothing is left to do", LATER, notices, |n| !n.contains("members accept"));

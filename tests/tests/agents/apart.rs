@@ -34,7 +34,7 @@ fn who_was_let_in_by_a_seed_that_had_been_put_out_is_told_and_comes_in_by_a_memb
     fleet[0].restart();
 
     let notice = until(
-        "it is told",
+        "it is notified",
         TOLD_WITHIN,
         || status(&newcomer)["notice"]["message"].as_str().unwrap_or_default().to_owned(),
         |notice| notice.contains("is void"),
@@ -51,7 +51,7 @@ fn who_was_let_in_by_a_seed_that_had_been_put_out_is_told_and_comes_in_by_a_memb
 
     let departure = newcomer.cli(&["leave", "--force", "--json"]).exits(0).json();
     assert_eq!(departure["told"], json!([]));
-    newcomer.join(&fleet[0].invite(json!({}))).expect("its key was not put out");
+    newcomer.join(&fleet[0].invite(json!({}))).expect("its key was not removed");
     newcomer.cli_with(&["settings", "apply", "-f", "-"], &settings).exits(0);
 
     let _seed = fleet.take(1);
@@ -70,7 +70,7 @@ fn a_seed_that_was_put_out_tells_joiners_how() {
     fleet.kill(&[0]);
     let newcomer = Agent::start("pve-3");
 
-    let failure = newcomer.join(&token).expect_err("nobody can let it in");
+    let failure = newcomer.join(&token).expect_err("no node can admit it");
 
     failure.says(&["was removed from north", "on pve-1"]);
 }
@@ -121,7 +121,7 @@ fn two_who_put_each_other_out_are_both_told_and_keep_what_they_have() {
 
     for (agent, other) in [(&fleet[0], "pve-2"), (&fleet[1], "pve-1")] {
         let said = until(
-            "each is told",
+            "each is notified",
             TOLD_WITHIN,
             || status(agent)["notice"].to_string(),
             |notice| notice.contains("hold this node to be removed"),
@@ -155,7 +155,7 @@ fn of_two_who_put_each_other_out_those_are_out_of_whom_the_others_heard() {
 
     for (agent, by) in [(&fleet[0], "pve-2"), (&fleet[1], "pve-1")] {
         let told = until(
-            "each is out, and told",
+            "each is removed and notified",
             LATER,
             || status(agent),
             |status| status["node"]["state"] == "removed",
@@ -201,7 +201,7 @@ mod system {
         fleet[0].restart();
 
         until(
-            "it is told",
+            "it is notified",
             TOLD_WITHIN,
             || status(&back)["notice"]["message"].as_str().unwrap_or_default().to_owned(),
             |notice| notice.contains("is void") && notice.contains("pve-2 was removed by"),
@@ -237,7 +237,7 @@ mod system {
             let agent = &fleet[node];
             let put_out_here = if own == 1 { ["pve-2", "pve-4"] } else { ["pve-1", "pve-3"] };
             let said = until(
-                "each of the four is told",
+                "each of the four is notified",
                 TOLD_WITHIN,
                 || status(agent)["notices"].to_string(),
                 |notices| notices.contains("hold this node to be removed"),
@@ -267,7 +267,7 @@ mod system {
             let is_told = |both: &[(bool, bool); 2]| {
                 both.iter().all(|(notice, row)| notice == row) && both.iter().any(|(_, row)| *row)
             };
-            until("rows and notices tell of the same nodes", TOLD_WITHIN, of_both, is_told);
+            until("rows and notices name the same nodes", TOLD_WITHIN, of_both, is_told);
         }
     }
 }

@@ -52,8 +52,8 @@ fn a_backup_is_made_while_the_node_runs_and_is_read_without_an_agent() {
     assert_eq!(then.stdout, "10.0.0.1\n");
     assert_eq!(alone(&["settings", "list", "--json"]).json(), fleet[0].documents());
 
-    backup(&fleet[0], &file, &[]).exits(REFUSED).says(&["exists already", "--force"]);
-    backup(&fleet[0], &file, &["--force"]).exits(0).says(&["read back"]);
+    backup(&fleet[0], &file, &[]).exits(REFUSED).says(&["already exists", "--force"]);
+    backup(&fleet[0], &file, &["--force"]).exits(0).says(&["and verified"]);
     assert_eq!(fs::read_dir(fleet[0].data().join("backup")).unwrap().count(), 0);
 }
 
@@ -82,7 +82,7 @@ fn a_backup_founds_a_new_data_center_with_the_same_settings_and_users() {
     let (documents, old) = (fleet[0].documents(), fleet[0].status()["datacenter"].clone());
     let new = Agent::start("new-1");
     let restore = |more: &[&str]| restore(&new, &file, more);
-    restore(&["--dry-run", "--name", "south"]).exits(0).says(&["would found", "south", "pve-2"]);
+    restore(&["--dry-run", "--name", "south"]).exits(0).says(&["would create", "south", "pve-2"]);
     assert_eq!(new.status()["datacenter"], Value::Null);
 
     let told = restore(&["--name", "south", "--yes", "--json"]).exits(0).json();
@@ -97,7 +97,7 @@ fn a_backup_founds_a_new_data_center_with_the_same_settings_and_users() {
     let names: Vec<Value> = new.members().iter().map(|member| member["name"].clone()).collect();
     assert_eq!(names, ["new-1"], "no member is taken over");
     new.cli(&["user", "can", "ada", "settings.modify", "/settings/storages/nas1"]).exits(0);
-    tells(&new, "founded south out of a backup");
+    tells(&new, "created south from a backup");
     let history = told["history"].as_str().unwrap();
     let old = new.cli(&["settings", "history", "storages/nas1", "--in", history, "--json"]);
     assert_eq!(old.exits(0).json().as_array().map(Vec::len), Some(2));
@@ -264,7 +264,7 @@ fn a_lost_host_becomes_its_node_again_and_loses_nothing_that_others_had() {
     restore(&fleet[2], &file, &back).says(&["another agent", "stop it first"]);
     fleet[2].stop();
 
-    restore(&fleet[2], &file, &back).exits(0).says(&["pve-3", "again", "is kept in"]);
+    restore(&fleet[2], &file, &back).exits(0).says(&["pve-3", "again", "is archived in"]);
 
     fleet[2].restart();
     assert_eq!(fleet[2].status()["node"], node);
@@ -297,7 +297,7 @@ fn each_refusal_says_the_way_out_and_changes_nothing() {
     restore(&alone, &missing, &["--yes"]).exits(NOT_FOUND).says(&["there is no backup"]);
     let other = alone.file("other");
     fs::write(&other, "no backup at all ".repeat(100)).unwrap();
-    restore(&alone, &other, &["--yes"]).exits(REFUSED).says(&["is no backup of peerage"]);
+    restore(&alone, &other, &["--yes"]).exits(REFUSED).says(&["is not a peerage backup"]);
 
     let whole = fs::read(&file).unwrap();
     let mut flipped = whole.clone();

@@ -91,7 +91,7 @@ mod system {
         fleet[2].set_clock("+0s");
         until("it is right again", JUDGED, || notice_of(&fleet[2]), Value::is_null);
         let told = events(&fleet[2], "clock");
-        assert_eq!(told.len(), 2, "warned once, and told once that it is over: {told:?}");
+        assert_eq!(told.len(), 2, "one warning and one all-clear: {told:?}");
     }
 
     /// The other nodes' hellos look like delayed messages, so the node has to query their clocks.
@@ -229,7 +229,7 @@ mod system {
             // The agent briefly stops responding when its membership ends.
             let status = || removed.client().get("status").unwrap_or_default();
             let state = || status()["node"]["state"].clone();
-            until("it is told", LATER, state, |state| state == "removed");
+            until("it is notified", LATER, state, |state| state == "removed");
             fleet.all_see("pve-4", &["removed"], LATER);
             fleet.converged();
             assert_eq!(fleet[0].fields("a/b"), Value::Null);

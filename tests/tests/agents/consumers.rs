@@ -73,7 +73,7 @@ fn a_hook_is_told_once_of_what_changed_and_not_again_after_a_restart() {
     fs::remove_file(&told).expect("it is there");
     agent.kill();
     agent.restart();
-    until("it has nothing to tell", SOON, || agent.why_not_in_use("shares/n0000"), Value::is_null);
+    until("it has nothing to report", SOON, || agent.why_not_in_use("shares/n0000"), Value::is_null);
     agent.set("shares/n0000", json!({"size": 7}));
     says(&told, "shares/n0000\n.\n");
     until("it is in force", SOON, || agent.why_not_in_use("shares/n0000"), Value::is_null);
@@ -112,7 +112,7 @@ fn a_template_becomes_a_file_and_what_fails_leaves_the_last_good_one() {
     says(&agent.file("told"), ".\n.\n");
     until("it is in force", SOON, || agent.why_not_in_use("app/web"), Value::is_null);
     until(
-        "nothing is told any more",
+        "no notice is left",
         SOON,
         || agent.status()["notices"].clone(),
         |n| *n == json!([]),
@@ -148,7 +148,7 @@ fn a_command_that_hangs_is_ended_and_holds_up_nobody_else() {
     until("it hangs", SOON, || read(&agent.file("pid")), |pid| !pid.is_empty());
     agent.set("hooks/tell", json!({"run": "tell", "wait": 0, "paths": ["app"]}));
     agent.set("app/x", json!({"n": 1}));
-    until("the other one is told", SOON, || read(&agent.file("told")), |told| told == "app/x\n.\n");
+    until("the other hook runs", SOON, || read(&agent.file("told")), |told| told == "app/x\n.\n");
 
     hands.list(&about(&agent, &format!("{TELL}{hang}timeout = 2\n")));
     agent.set("hooks/hang", json!({"comment": "the next run is a shorter one"}));
@@ -176,7 +176,7 @@ fn what_was_cut_off_is_done_again_by_the_next_process() {
     agent.set("templates/app", json!({"text": "2\n", "check": "slow"}));
     until("it is judged", SOON, || read(&began), |began| !began.is_empty());
     hands.kill();
-    fails_with(&agent, "templates/app", "peerage hands");
+    fails_with(&agent, "templates/app", "peerage helper");
     fs::write(agent.file("go"), "").expect("it can be written");
     hands.start();
     says(&agent.file("told"), ".\n.\n");
@@ -216,7 +216,7 @@ fn without_hands_the_agent_says_what_is_missing_and_others_are_not_concerned() {
     let is_off = |why: &Value| why == "nothing uses it";
     until("it is off", SOON, || agent.why_not_in_use("hooks/here"), is_off);
     until(
-        "nothing is told any more",
+        "no notice is left",
         SOON,
         || agent.status()["notices"].clone(),
         |n| *n == json!([]),

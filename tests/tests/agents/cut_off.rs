@@ -102,7 +102,7 @@ mod system {
         lab.heal();
 
         let state = || fleet[0].client().get("status").unwrap_or_default()["node"]["state"].clone();
-        until("it is told", LATER, state, |state| state == "removed");
+        until("it is notified", LATER, state, |state| state == "removed");
         until(
             "its side sees it again",
             LATER,
@@ -130,7 +130,7 @@ mod system {
             let other = if agent.name() == "pve-1" { "pve-2" } else { "pve-1" };
             let said = row(agent, other);
             assert!(
-                ["peerage invite", "peerage meet TOKEN"].iter().all(|w| said.contains(w)),
+                ["peerage invite", "peerage reconnect TOKEN"].iter().all(|w| said.contains(w)),
                 "{said}"
             );
         }

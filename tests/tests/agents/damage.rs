@@ -41,7 +41,7 @@ fn a_flipped_bit_in_the_record_of_the_data_center_is_told_and_costs_nothing() {
     fleet.all_read("a/c", &json!({"x": 2}));
     fleet[1].stop();
     fleet[1].restart();
-    assert!(!fleet[1].status()["notices"].to_string().contains("damaged"), "told once");
+    assert!(!fleet[1].status()["notices"].to_string().contains("damaged"), "reported once");
     fleet.all_see_all();
 }
 
@@ -94,7 +94,7 @@ fn a_folder_that_makes_no_node_any_more_is_put_aside_by_a_reset_and_the_host_joi
     let ended = fleet[1].run_to_end().exits(NEEDS_SOMEBODY);
     ended.says(&["journal is missing", "pve-2", "north"]);
 
-    reset(&fleet[1], &data).exits(0).says(&["kept in"]);
+    reset(&fleet[1], &data).exits(0).says(&["archived in"]);
 
     fleet[1].restart();
     assert_eq!(fleet[1].status()["datacenter"], Value::Null);
@@ -138,7 +138,7 @@ fn no_file_of_the_data_folder_is_opened_through_a_link() {
         let ended = agent.run_to_end();
 
         assert_ne!(ended.code, 0, "{name}");
-        ended.says(&[name, "follows no link"]);
+        ended.says(&[name, "follows no symbolic links"]);
         assert_eq!(fs::read(&target).unwrap(), before, "{name}");
         fs::remove_file(&path).unwrap();
         fs::rename(&target, &path).unwrap();

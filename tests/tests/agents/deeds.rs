@@ -18,7 +18,7 @@ fn what_an_owned_host_did_is_taken_back_and_what_others_wrote_meanwhile_stays() 
     owned.cli(&["settings", "unset", "dns/wan"]).exits(0);
     owned.invite(json!({"uses": "any"}));
     let guest = Agent::start("guest");
-    guest.join(&owned.invite(json!({}))).expect("a member lets in whom it likes");
+    guest.join(&owned.invite(json!({}))).expect("a member can admit any node");
     owned.cli(&["settings", "set", "evil/plan", "x=1", "--wait", "all"]).exits(0);
     fleet[1].set("dns/lan", json!({"port": 5353}));
     fleet[1].set("evil/plan", json!({"found": "by ada"}));
@@ -30,11 +30,11 @@ fn what_an_owned_host_did_is_taken_back_and_what_others_wrote_meanwhile_stays() 
     until("pve-1 hears what pve-2 wrote", SOON, heard, |heard| *heard == written);
 
     let listed = fleet[0].cli(&["settings", "history", "--by", "pve-3"]).exits(0).stdout;
-    for deed in ["6.6.6.6", "let guest in", "peerage remove guest", "peerage invite revoke"] {
+    for deed in ["6.6.6.6", "admitted guest", "peerage remove guest", "peerage invite revoke"] {
         assert!(listed.contains(deed), "{deed}: {listed}");
     }
     let take_back = ["settings", "revert", "--by", "pve-3", "--since", "1h"];
-    fleet[0].cli(&take_back).exits(0).says(&["server as before", "guest"]);
+    fleet[0].cli(&take_back).exits(0).says(&["server restored", "guest"]);
 
     fleet.all_read("dns/lan", &json!({"server": "10.0.0.1", "port": 5353}));
     fleet.all_read("dns/wan", &json!({"server": "10.0.0.2"}));

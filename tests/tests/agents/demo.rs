@@ -65,7 +65,7 @@ fn running(temp: &Path) -> Child {
     let mut child = demo(&["--nodes", "2"], temp);
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let told = lines.any(|line| line.is_ok_and(|line| line.contains("--socket")));
-    assert!(told, "it ended before it told how to talk to the agents");
+    assert!(told, "it exited before printing how to reach the agents");
     assert!(!processes(temp).is_empty(), "agents run");
     child
 }

@@ -31,7 +31,7 @@ fn the_unit_starts_the_agent_again_after_any_end_but_a_wrong_configuration() {
         assert_eq!(ran.code, is_final, "{wrong}: {}", ran.stderr);
     }
     let ran = Agent::named("pve-1").on_data("/dev/null/data".into()).run_to_end();
-    assert_ne!(ran.code, is_final, "a disk may be mended: {}", ran.stderr);
+    assert_ne!(ran.code, is_final, "a disk may be repaired: {}", ran.stderr);
 }
 
 #[test]

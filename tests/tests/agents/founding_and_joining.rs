@@ -173,7 +173,7 @@ fn a_node_joins_under_the_name_that_it_asks_for() {
 fn a_join_that_goes_well_is_no_refusal_in_any_log() {
     let fleet = Fleet::found(6);
     for agent in fleet.iter() {
-        assert!(!agent.log().contains("not let in"), "{}", agent.log());
+        assert!(!agent.log().contains("was rejected"), "{}", agent.log());
     }
 }
 

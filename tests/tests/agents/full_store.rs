@@ -38,7 +38,7 @@ fn what_was_superseded_gives_its_room_back_and_compact_gives_back_the_disks() {
     }
     node.set("a/b", json!({"x": 1}));
     let before = room(&node);
-    assert!(before["history_bytes"].as_u64() > Some(90_000_000), "history has the room: {before}");
+    assert!(before["history_bytes"].as_u64() > Some(90_000_000), "history uses the quota: {before}");
     let kept = ["live_bytes", "history_bytes", "marker_bytes"].map(|what| bytes(&node, what));
     assert!(kept.iter().sum::<u64>() <= bytes(&node, "limit_bytes"), "{before}");
 
@@ -52,7 +52,7 @@ fn what_was_superseded_gives_its_room_back_and_compact_gives_back_the_disks() {
         let on_disk = std::fs::metadata(node.data().join("journal")).unwrap().len();
         (on_disk, bytes(&node, "journal_bytes"))
     };
-    until("the status tells the journal's size", SOON, sizes, |(found, told)| found == told);
+    until("the status reports the journal's size", SOON, sizes, |(found, told)| found == told);
 
     node.stop();
     node.restart();
@@ -74,7 +74,7 @@ fn what_was_superseded_gives_its_room_back_though_its_change_still_shows() {
     }
     let before = room(&fleet[0]);
     assert!(bytes(&fleet[0], "live_bytes") < 1_000_000, "one of five values shows: {before}");
-    assert!(bytes(&fleet[0], "history_bytes") > 3_000_000, "the others have room: {before}");
+    assert!(bytes(&fleet[0], "history_bytes") > 3_000_000, "the others are history: {before}");
     fleet.converged();
     let shown = fleet[0].fields("logs/0");
 
@@ -87,10 +87,10 @@ fn what_was_superseded_gives_its_room_back_though_its_change_still_shows() {
     assert_eq!((&first["set"], &first["current"]), (&json!({"kept-0": 0}), &json!(true)));
     let stamp = first["stamp"].as_str().unwrap().to_owned();
     let told = fleet[0].cli(&["settings", "history", "logs/0"]).exits(0);
-    let words = "kept-0=0 (and values of text, which history has let go)";
+    let words = "kept-0=0 (and values of text, which are no longer stored)";
     assert!(told.stdout.contains(words), "{}", told.stdout);
     let refused = fleet[0].cli(&["settings", "revert", "logs/0", &stamp]).exits(REFUSED);
-    refused.says(&["how text of logs/0 stood then is not kept any more"]);
+    refused.says(&["the value of text in logs/0 at that time is no longer kept"]);
 
     // A node restarted from the compacted state, and a newcomer that receives only that, show the
     // same as a node with full history.

@@ -204,7 +204,7 @@ fn a_founder_that_signs_its_first_changes_anew_puts_nobody_out_and_all_name_it()
     fleet[1].kill();
     fleet[1].restart();
     let newcomer = Agent::start("pve-4");
-    newcomer.join(&fleet[0].invite(json!({}))).expect("a member lets it in");
+    newcomer.join(&fleet[0].invite(json!({}))).expect("a member admits it");
     fleet.push(newcomer);
     fleet.iter().for_each(names_it);
     fleet[1].set("a/b", json!({"x": 1}));

@@ -135,7 +135,7 @@ fn a_removed_host_joins_again_with_a_new_identity() {
     let removed = fleet.take(1);
     fleet[0].cli(&["remove", "pve-2"]).exits(0);
     let state = || said(&removed)["node"]["state"].clone();
-    until("it is told", LATER, state, |state| state == "removed");
+    until("it learns of its removal", LATER, state, |state| state == "removed");
     let hint = removed.status()["notice"]["hint"].as_str().unwrap().to_owned();
     assert!(hint.contains("peerage reset --identity"), "{hint}");
 
@@ -193,7 +193,7 @@ fn who_was_taken_out_and_takes_a_new_identity_joins_only_when_told_to() {
         if is_removed {
             fleet[0].cli(&["remove", "pve-2"]).exits(0);
             let state = || said(&agent)["node"]["state"].clone();
-            until("it is told", LATER, state, |state| state == "removed");
+            until("it learns of its removal", LATER, state, |state| state == "removed");
         } else {
             agent.cli(&["leave"]).exits(0);
         }
@@ -205,7 +205,7 @@ fn who_was_taken_out_and_takes_a_new_identity_joins_only_when_told_to() {
         let status = agent.status();
         assert_eq!(status["node"]["state"], "standalone");
         assert!(status["notice"]["hint"].as_str().unwrap().contains("join"), "{status}");
-        agent.join(&token).expect("it is a new node, and was told to join");
+        agent.join(&token).expect("a new node can join explicitly");
         assert_eq!(agent.status()["notice"], Value::Null);
         let seen = || states(&fleet[0], "pve-2");
         until("it is a member again", LATER, seen, |states| states.contains(&"alive".to_owned()));
@@ -238,7 +238,7 @@ fn a_host_installed_anew_takes_its_name_over_once_the_old_one_is_down() {
     }
     old.restart();
     let status = until(
-        "the old one is told",
+        "the old node learns of its removal",
         LATER,
         || said(&old),
         |status| status["node"]["state"] == "removed",
@@ -293,7 +293,7 @@ fn who_only_restarts_keeps_its_name_and_place() {
     let mut anew = Agent::named("pve-3").args(&["--join", &token, "--replace"]);
     anew.restart();
     let log = || anew.log();
-    until("it is told to wait", LATER, log, |log| {
+    until("the joiner has to wait", LATER, log, |log| {
         log.contains("may not be gone: its agent was stopped")
     });
 

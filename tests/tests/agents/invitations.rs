@@ -59,7 +59,7 @@ fn a_camera_reads_the_token_off_a_terminal() {
     let columns = columns(lines[0]);
     assert!(columns <= 80, "{columns} columns");
     assert_eq!(photographed(&lines), token);
-    fleet[1].join(token).expect("it opens the door");
+    fleet[1].join(token).expect("the token is valid");
     let json = fleet[0].cli(&["--json", "invite", "--qr"]).exits(0);
     let lines: Vec<&str> = json.stderr.lines().filter(|line| line.starts_with(COLOURS)).collect();
     assert_eq!(photographed(&lines), json.json()["token"]);

@@ -157,7 +157,7 @@ fn the_fourth_member_that_a_node_removes_stays_until_another_node_confirms_it() 
         let asked = members.iter().find(|member| member["name"] == "pve-6");
         asked.map(|member| member["unconfirmed"].clone()).unwrap_or_default()
     };
-    until("the others are told who asked", LATER, asked, |asked| {
+    until("the others see who requested the removal", LATER, asked, |asked| {
         *asked == format!("{} on pve-2", own_name())
     });
     fleet[1].cli(&["members", "confirm", "pve-6"]).exits(REFUSED).says(&["another member"]);

@@ -74,7 +74,7 @@ fn links_that_are_tried_give_way_unless_they_are_confirmed() {
     let address = |one: &Agent| links(one)["links"][0]["address"].clone();
     let before = address(&one);
     one.cli(&["links", "confirm"]).exits(3).says(&["no links are tried"]);
-    one.cli(&["links", "set", "127.0.0.3", "--for", "1s"]).exits(0).says(&["tried until"]);
+    one.cli(&["links", "set", "127.0.0.3", "--for", "1s"]).exits(0).says(&["on trial until"]);
     assert_ne!(address(&one), before);
     until("it goes back", SOON, || links(&one), |links| links["tried_until"].is_null());
     assert_eq!(address(&one), before);
@@ -101,7 +101,7 @@ fn links_that_make_no_sense_are_refused_and_change_nothing() {
         (&["pve_1..lan:4747"], "nothing before one of its dots"),
         (&["pve-1.lan:x"], "does not end with a port"),
         (&["a.lan", "b.lan", "c.lan", "d.lan", "e.lan"], "at most 4 of these"),
-        (&["fe80::1"], "one cable"),
+        (&["fe80::1"], "link-local"),
         (&["0.0.0.0"], "nobody can be found"),
         (&["10.0.1.5@0"], "from 1 (the best) to 255"),
         (&["10.0.1.5", "::ffff:10.0.1.5"], "twice"),
@@ -204,7 +204,7 @@ mod system {
         for agent in [&dual, &six, &four] {
             for path in ["links", "members", "status"] {
                 let said = agent.client().get(path).unwrap().to_string();
-                assert!(!said.contains("::ffff"), "{} tells of {said}", agent.name());
+                assert!(!said.contains("::ffff"), "{} reports {said}", agent.name());
             }
         }
         let links = four.client().get("links").unwrap();
@@ -246,7 +246,7 @@ mod system {
         run("ip addr add 10.79.0.1/24 dev eth7");
         says(&one, &[format!("10.79.0.1:{port}")]);
         let told = one.log().matches("addresses changed").count();
-        assert_eq!(told, 3, "one word for each time that it settled:\n{}", one.log());
+        assert_eq!(told, 3, "one log line per settled change:\n{}", one.log());
 
         // They are also kept if the node starts before the network is up.
         one.stop();

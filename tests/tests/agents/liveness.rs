@@ -78,7 +78,7 @@ fn a_node_that_says_goodbye_is_gone_on_all_at_once() {
     }
     assert!(best <= AT_ONCE, "{best:?}");
     for agent in fleet.iter() {
-        let goodbye = format!("{name} stopped: said goodbye");
+        let goodbye = format!("{name} stopped: shut down gracefully");
         assert!(told_of(agent, &name).contains(&goodbye));
     }
 }

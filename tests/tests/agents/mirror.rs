@@ -128,7 +128,7 @@ fn what_is_in_the_way_holds_up_one_document_alone_and_is_told() {
     fs::remove_dir_all(file(&agent, "app/a.json")).expect("it can be removed");
     until("it is made good", LATER, || read(&file(&agent, "app/a.json")), |now| now["n"] == 1);
     let notices = || agent.status()["notices"].clone();
-    until("nothing is told any more", SOON, notices, |notices| *notices == json!([]));
+    until("the notice is cleared", SOON, notices, |notices| *notices == json!([]));
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn a_folder_that_holds_other_files_is_left_as_it_is() {
     agent.create("north");
     agent.set("app/a", json!({"n": 1}));
     let told = || agent.status()["notices"].to_string();
-    until("it says why", SOON, told, |notices| notices.contains("a folder of its own"));
+    until("it says why", SOON, told, |notices| notices.contains("a directory of its own"));
     let left: Vec<_> = fs::read_dir(&folder).expect("it is there").map(Result::unwrap).collect();
     assert_eq!(left.len(), 1, "{left:?}");
 }

@@ -19,7 +19,7 @@ fn a_new_name_is_told_by_events_and_outlives_a_restart() {
 
     let told =
         std::iter::from_fn(|| events.next(SOON)).find(|event| event.data["kind"] == "renamed");
-    let told = told.expect("it is told").data;
+    let told = told.expect("a rename event is emitted").data;
     assert_eq!(
         (&told["node"], told["message"].as_str().unwrap()),
         (&json!("db-1"), "pve-2 is now named db-1")
@@ -106,7 +106,7 @@ fn of_two_admitted_under_one_name_by_two_sides_the_later_is_told_and_can_be_rena
     let told = std::iter::from_fn(|| events.next(SOON));
     let told = told.map(|event| event.data["message"].to_string());
     let words = format!("peerage rename {suffixed} NEW");
-    assert!(told.into_iter().any(|message| message.contains(&words)), "its events tell it, too");
+    assert!(told.into_iter().any(|message| message.contains(&words)), "an event reports it too");
 
     fleet[0].cli(&["rename", &suffixed, "web-2"]).exits(0);
 
@@ -146,7 +146,7 @@ fn what_every_host_is_called_and_what_reads_as_an_address_names_no_node() {
     let joiner = Agent::start("web1");
     for name in ["localhost", "LOCALHOST", "localhost.localdomain", "localhost4"] {
         let refused = joiner.cli(&["join", &token, "--yes", "--name", name]).exits(2);
-        refused.says(&["every host calls itself so"]);
+        refused.says(&["every host calls itself that"]);
     }
     for name in ["10.0.0.1", "10", "fd00::1"] {
         joiner.cli(&["join", &token, "--yes", "--name", name]).exits(2).says(&["address"]);
@@ -155,7 +155,7 @@ fn what_every_host_is_called_and_what_reads_as_an_address_names_no_node() {
     let mut agent = Agent::named("localhost");
     let ran = agent.run_to_end();
     assert_eq!(ran.code, 2, "the configuration says so: {}", ran.stderr);
-    ran.says(&["--name", "every host calls itself so"]);
+    ran.says(&["--name", "every host calls itself that"]);
 }
 
 /// Returns the sorted member names.
@@ -202,7 +202,7 @@ mod system {
         let status = until("it answers", SOON, status, |ran| ran.code == 0).json();
         assert_eq!(status["node"]["name"], "localhost");
         let notice = status["notices"][0].to_string();
-        assert!(notice.contains("every host calls itself so"), "{notice}");
+        assert!(notice.contains("every host calls itself that"), "{notice}");
         ask(&["create", "north"]).exits(4).says(&[
             "localhost",
             "hostnamectl set-hostname",

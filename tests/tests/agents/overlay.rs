@@ -20,7 +20,7 @@ fn writes_vitals_deaths_and_goodbyes_reach_members_without_a_connection() {
     fleet.all_read("notes/a", &json!({"n": 1}));
     for agent in fleet.iter() {
         let all_told = |members: &Vec<Value>| members.iter().all(|it| it["cpus"].is_number());
-        until("it has the vitals of all", LATER, || agent.members(), all_told);
+        until("it has the metadata of all nodes", LATER, || agent.members(), all_told);
     }
 
     fleet.kill(&[NODES - 1]);
@@ -29,7 +29,7 @@ fn writes_vitals_deaths_and_goodbyes_reach_members_without_a_connection() {
     assert!(fleet.take(NODES - 2).stop().success());
     fleet.all_see("pve-13", &["down"], SOON);
     for agent in fleet.iter() {
-        assert!(agent.log().contains("pve-13 stopped: said goodbye"), "{}", agent.log());
+        assert!(agent.log().contains("pve-13 stopped: shut down gracefully"), "{}", agent.log());
         assert_eq!(agent.status()["members"]["down"], 2);
     }
 }

@@ -199,7 +199,7 @@ fn an_unattended_join_that_is_refused_leaves_the_agent_up_and_says_why() {
 
     joiner.restart();
 
-    eventually("its log tells the cause", SOON, || {
+    eventually("its log shows the cause", SOON, || {
         let log = joiner.log();
         if log.contains("web-*") { Ok(()) } else { Err(log) }
     });

@@ -76,7 +76,7 @@ fn a_document_is_changed_in_an_editor_and_what_others_write_meanwhile_stays() {
     fs::remove_file(kept).expect("it can be removed");
     let also = format!("sh -c '{other} comment=theirs && sed -i s/new/mine/ $0'");
     let refused = edit(&also).exits(4);
-    refused.says(&["somebody else has changed the same meanwhile", "comment is \"theirs\" by now"]);
+    refused.says(&["the same fields were changed concurrently", "comment is \"theirs\" by now"]);
     let kept =
         refused.stderr.split("what you wrote is in ").nth(1).expect("a file is named").trim();
     fs::remove_file(kept).expect("it can be removed");
@@ -198,7 +198,7 @@ fn watching_tells_each_change_once_and_in_order() {
     }
     let mut ids = Vec::new();
     for i in 0..30 {
-        let event = watch.next(SOON).unwrap_or_else(|| panic!("change {i} was not told"));
+        let event = watch.next(SOON).unwrap_or_else(|| panic!("change {i} was not reported"));
         assert_eq!(event.data["path"], "w/a");
         assert_eq!(event.data["set"], json!({ "i": i }));
         assert_eq!(event.data["writer"], "pve-1");
@@ -208,7 +208,7 @@ fn watching_tells_each_change_once_and_in_order() {
     let mut resumed = fleet[1].client().events("watch?prefix=w/", Some(&ids[24])).unwrap();
 
     for (i, id) in ids.iter().enumerate().skip(25) {
-        let event = resumed.next(SOON).unwrap_or_else(|| panic!("change {i} was not told again"));
+        let event = resumed.next(SOON).unwrap_or_else(|| panic!("change {i} was not replayed"));
         assert_eq!((&event.id, &event.data["set"]), (id, &json!({ "i": i })));
     }
 }
@@ -245,7 +245,7 @@ fn what_is_applied_is_told_on_another_node_when_all_of_it_is_there() {
         assert_eq!(said["changed"], MANY);
         for i in 0..MANY {
             let event =
-                watch.next(SOON).unwrap_or_else(|| panic!("{i} of round {round} was not told"));
+                watch.next(SOON).unwrap_or_else(|| panic!("{i} of round {round} was not reported"));
             assert_eq!(event.data["set"]["n"], round);
             if i == 0 {
                 let there = fleet[1].documents();
@@ -408,7 +408,7 @@ fn what_one_side_removes_and_the_other_refers_to_is_shown_as_a_fault_everywhere(
         let faults =
             || agent.cli(&["settings", "get", "network/lan", "--json"]).json()["faults"].clone();
         let names = |faults: &Value| faults.to_string().contains("zone names network/office");
-        until("it tells what is missing", LATER, faults, names);
+        until("it reports the missing document", LATER, faults, names);
     }
     fleet[2].cli(&["settings", "set", "network/office", "type=simple", "--wait", "all"]).exits(0);
     assert!(fleet[1].cli(&["settings", "get", "network/lan", "--json"]).json()["faults"].is_null());

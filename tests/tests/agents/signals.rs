@@ -25,7 +25,7 @@ fn a_stray_signal_is_a_line_in_the_log_and_the_agent_goes_on() {
     for (name, stray) in STRAY {
         process::signal(agent.pid(), stray);
         let log = || agent.log();
-        until(&format!("{name} is told"), SOON, log, |log| log.contains(name));
+        until(&format!("{name} is logged"), SOON, log, |log| log.contains(name));
         agent.status();
     }
     // SIGPIPE follows a reader's disconnect and SIGXFSZ a failed write. The agent ignores both
@@ -40,10 +40,10 @@ fn a_stray_signal_is_a_line_in_the_log_and_the_agent_goes_on() {
 fn a_hangup_reads_the_configuration_anew_and_takes_over_what_it_can() {
     let mut agent = Agent::named("pve-1").config("log = \"warn\"\n");
     agent.restart();
-    assert_eq!(agent.log(), "", "what is no warning is not told");
+    assert_eq!(agent.log(), "", "only warnings are logged");
     let says = |words: &str| {
         let log = || agent.log();
-        until(&format!("{words:?} is told"), SOON, log, |log| log.contains(words));
+        until(&format!("{words:?} is logged"), SOON, log, |log| log.contains(words));
     };
     fs::write(agent.file("peerage.toml"), "log = \"info\"\ngroup = \"wheel\"\n").unwrap();
     process::signal(agent.pid(), Signal::HUP);
@@ -68,7 +68,7 @@ fn a_signal_to_stop_is_a_goodbye() {
         process::signal(leaver.pid(), stop);
         assert!(leaver.ended().success(), "{name}: {}", leaver.log());
         let events = || fleet[0].cli(&["events"]).exits(0).stdout;
-        until(&format!("{name} is heard as a goodbye"), SOON, events, |events| {
+        until(&format!("{name} is seen as a graceful stop"), SOON, events, |events| {
             events.lines().any(|line| line.contains("stopped") && line.contains(leaver.name()))
         });
     }

@@ -50,7 +50,7 @@ fn who_leaves_while_nobody_is_reached_is_told_what_only_it_has() {
     let refused = fleet[0].cli(&["leave"]).exits(REFUSED);
     refused.says(&[
         "pve-2",
-        "nobody is known to hold",
+        "may exist nowhere else",
         "2 documents",
         "to storages/nas1",
         "--force",

@@ -243,7 +243,7 @@ mod system {
 
         mode(&socket, 0o600);
         let refused = as_nobody(&agent, &["status"]).exits(5);
-        refused.says(&["may not speak to the agent", "root (sudo)"]);
+        refused.says(&["may not connect to the agent", "root (sudo)"]);
         assert!(!refused.stderr.contains("systemctl"), "it runs: {}", refused.stderr);
         mode(&socket, 0o666);
 
@@ -270,8 +270,8 @@ mod system {
         let reset = |folder: &str| {
             as_nobody(&agent, &["reset", "--identity", "--yes", "--data-dir", folder])
         };
-        reset(&data).exits(4).says(&["may not look into", &data, "root"]);
-        reset(&format!("{data}-2")).exits(3).says(&["there is no folder", "peerage config show"]);
+        reset(&data).exits(4).says(&["may not read", &data, "root"]);
+        reset(&format!("{data}-2")).exits(3).says(&["there is no directory", "peerage config show"]);
         let empty = agent.file("empty");
         fs::create_dir(&empty).unwrap();
         reset(empty.to_str().unwrap()).exits(3).says(&["no agent's data"]);

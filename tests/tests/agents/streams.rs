@@ -40,7 +40,7 @@ fn a_slow_reader_of_changes_is_told_how_many_it_missed_and_ends_with_1() {
                 if item["path"] == "last" {
                     break;
                 }
-                assert_eq!(item["set"]["n"], told + missed, "each is told or counted");
+                assert_eq!(item["set"]["n"], told + missed, "each change is delivered or counted");
                 continue;
             };
             missed += gap["missed"].as_u64().unwrap();
@@ -71,7 +71,7 @@ fn a_restart_of_the_agent_is_a_gap_in_what_it_tells() {
         }
         let gap = &last["gap"];
         assert!(gap["missed"].is_null() && gap["from"].is_string(), "{args:?}: {last}");
-        assert!(gap["message"].as_str().unwrap().contains("started anew"), "{gap}");
+        assert!(gap["message"].as_str().unwrap().contains("has restarted"), "{gap}");
         assert_eq!(follower.exit(), Some(1), "{args:?}");
     }
 }

@@ -50,7 +50,7 @@ fn a_mail_server_that_was_away_gets_all_though_every_agent_was_killed_meanwhile(
         fleet[n % 3].set(&format!("app/n{n}"), json!({"n": n}));
     }
     let told = || fleet[0].cli(&["settings", "status", "notify/mail"]).stdout;
-    until("it is told why", LATER, told, |told| told.contains("did not take the mail"));
+    until("the status shows the cause", LATER, told, |told| told.contains("did not take the mail"));
     let members = || json!(fleet[0].members()).to_string();
     until("all show it", LATER, members, |members| members.contains("notify/mail failed"));
     let kept = || {
@@ -158,7 +158,7 @@ fn every_node_sends_its_metrics_to_each_kind_of_server_and_says_which_is_away() 
 
     otlp.set_away(true);
     let why = || fleet[1].why_not_in_use("metrics/otlp").to_string();
-    until("it is told why", SOON, why, |why| why.contains("the server gave no answer"));
+    until("the status shows the cause", SOON, why, |why| why.contains("the server gave no answer"));
     graphite.gets(&["peerage.pve-2.consumers.failed 1 "]);
     otlp.set_away(false);
     is_well(&fleet, "metrics/otlp");

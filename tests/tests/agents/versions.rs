@@ -27,5 +27,5 @@ fn what_only_a_newer_member_says_is_skipped_and_the_rest_of_its_words_count() {
 
     fleet.all_read("hostile/0", &json!({"x": 1}));
     let log = fleet[0].log();
-    assert!(!log.contains("colours") && !log.contains("came to nothing"), "{log}");
+    assert!(!log.contains("colours") && !log.contains("a push failed"), "{log}");
 }

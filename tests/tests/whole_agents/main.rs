@@ -132,7 +132,7 @@ fn run_worlds(seeds: u64, seconds: Option<Duration>) {
     let took = started.elapsed().as_secs();
     let line = format!(
         "whole agents: {worlds} worlds, {} simulated minutes, {packets} packets, {acknowledged} \
-         acknowledged writes, at rest within {:.1} s of the end of all trouble, in {took} s\n",
+         acknowledged writes, at rest within {:.1} s of the last fault, in {took} s\n",
         lasted_ms / 60_000,
         rest_ms_max as f64 / 1e3
     );
@@ -173,7 +173,7 @@ fn every_flaw_is_caught_by_the_promise_that_it_breaks() {
 fn one_world(seed: u64) {
     let flaw = env::var(FLAW).ok().and_then(|name| Flaw::named(&name));
     panics::keep();
-    let backups = tempfile::tempdir().expect("there is room for what agents set aside");
+    let backups = tempfile::tempdir().expect("a temporary directory can be created");
     let ran = thread::scope(|scope| {
         let world = scope.spawn(|| {
             entropy::seed_this_thread(seed);

@@ -20,7 +20,7 @@ use crate::{Client, Console, Outcome, Stop};
 /// Maximum size of a root certificate or key file, in bytes.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
 
-const ASKING: &str = "asking the CA";
+const ASKING: &str = "contacting the CA";
 
 #[derive(Debug, Subcommand)]
 pub enum AccountCommand {
@@ -98,7 +98,7 @@ pub(super) async fn run(
         AccountCommand::Update { account: Named { name }, contact } => {
             let account =
                 console.attend(ASKING, client.call(&UpdateAccount { name, contact })).await?;
-            tell(&account, format!("the CA writes to {} now", account.contact.join(", ")), console)
+            tell(&account, format!("the account's contact is now {}", account.contact.join(", ")), console)
         }
         AccountCommand::Rollover(Named { name }) => {
             let account = console.attend(ASKING, client.call(&RolloverAccount { name })).await?;
@@ -107,7 +107,7 @@ pub(super) async fn run(
         AccountCommand::Deactivate { account: Named { name }, yes } => {
             if !yes {
                 let means =
-                    format!("this closes {name} for good, and its certificates are not renewed");
+                    format!("this closes {name} permanently, and its certificates are not renewed");
                 confirm(&means, "Deactivate it?", console)?;
             }
             let account = console.attend(ASKING, client.call(&DeactivateAccount { name })).await?;
@@ -142,9 +142,8 @@ async fn add(args: AddArgs, client: &Client, console: &mut Console) -> Outcome {
         answer => answer?,
     };
     let words = format!(
-        "the account {} is registered at {}\n\
-         All nodes share it, and with it its authorizations: once one node has proved a name, any node can \
-         get a certificate for that name.",
+        "the account {} is registered at {}\nAll nodes share it, and with it its authorizations: \
+         once one node has validated a name, any node can get a certificate for that name.",
         account.name, account.directory
     );
     tell(&account, words, console)
@@ -157,7 +156,7 @@ fn binding_key(given: String, console: &mut Console) -> Result<String, Stop> {
         None if given == "-" => console.secret("EAB key")?.unwrap_or_default(),
         None => {
             console
-                .warn("the key stands in your shell's history now: better give it by - or @FILE");
+                .warn("the key is now in your shell history: prefer - or @FILE");
             given
         }
     };

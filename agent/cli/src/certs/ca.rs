@@ -70,9 +70,10 @@ pub(crate) async fn run(command: CaCommand, client: &Client, console: &mut Conso
     }
     console.table(&table(&ca))?;
     console.say(match (ca.awaits_finish(), ca.known_to.is_empty()) {
-        (true, _) => "give all clients the file of `peerage ca export`, then run `peerage ca rotate --finish`",
-        (_, false) => "a node that is gone can still sign: run `peerage ca rotate`, and then --finish",
-        _ if finishes => "take the old root out of all clients: its key can sign for them until then",
+        (true, _) => "install the output of `peerage ca export` on all clients, then run `peerage ca rotate \
+             --finish`",
+        (_, false) => "a former member can still sign: run `peerage ca rotate`, and then --finish",
+        _ if finishes => "remove the old root from all clients: until then they trust its key",
         _ => "`peerage ca export` prints the file that clients trust",
     });
     Ok(())
@@ -83,7 +84,7 @@ fn table(ca: &Ca) -> Table {
     for (root, label) in ca.roots.iter().zip(["Root", "New root"]) {
         table.row([label, &root.name]);
         table.row(["  SHA-256", &root.fingerprint]);
-        table.row(["  Ends", &moment(root.until_ms)]);
+        table.row(["  Expires", &moment(root.until_ms)]);
     }
     if ca.permitted.is_empty() {
         table.row(["Signs for", "any name"]);

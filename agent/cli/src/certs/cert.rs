@@ -122,19 +122,19 @@ pub(crate) async fn run(command: CertCommand, client: &Client, console: &mut Con
         CertCommand::Revoke { target: Target { name, on }, reason, yes } => {
             let which = format!("{name} on {}", on.as_deref().unwrap_or("all its nodes"));
             if !yes {
-                confirm(&format!("this revokes {which} for good"), "Revoke it?", console)?;
+                confirm(&format!("this revokes {which} permanently"), "Revoke it?", console)?;
             }
             let request = RevokeCert { name, reason, on };
-            let cert = console.attend("asking the CA", client.call(&request)).await?;
+            let cert = console.attend("contacting the CA", client.call(&request)).await?;
             let words = format!(
-                "{which} is revoked: `peerage cert show {}` tells what replaces it",
+                "{which} is revoked: `peerage cert show {}` shows its replacement",
                 cert.name
             );
             tell(&cert, words, console)
         }
         CertCommand::Remove { name } => {
             let words =
-                format!("{name} is not renewed any more; its files stay, and it is not revoked");
+                format!("{name} is no longer renewed; its files are kept, and it is not revoked");
             tell(&client.call(&RemoveCert { name }).await?, words, console)
         }
         CertCommand::Import(args) => import::import(args, client, console).await,
@@ -151,7 +151,7 @@ async fn add(args: AddArgs, client: &Client, console: &mut Console) -> Outcome {
     {
         console.say(show::plan(&plan));
         if console.can_ask() && !args.yes {
-            confirm("the nodes will order as fast as the CA's limits allow", "Go on?", console)?;
+            confirm("the nodes will order as fast as the CA's limits allow", "Continue?", console)?;
         }
     }
     let cert = client.call(&SetCert { name, fields, unset: args.unset }).await?;

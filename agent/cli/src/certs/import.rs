@@ -59,16 +59,16 @@ pub(super) async fn import(args: ImportArgs, client: &Client, console: &mut Cons
         ([], _) => {
             let error = ApiError::new(
                 ErrorCode::NotFound,
-                format!("{folder} holds no certificate with its key"),
+                format!("{folder} contains no certificate with its key"),
             );
             return Err(error
-                .hint("name a folder of certbot, acme.sh or Proxmox VE: see --help")
+                .hint("name a directory of certbot, acme.sh or Proxmox VE: see --help")
                 .into());
         }
         ([one], Some(name)) => one.name = name,
         (all @ [_, _, ..], name) if name.is_some() || fields.contains_key("folder") => {
-            let message = format!("{} certificates cannot share one name or one folder", all.len());
-            let hint = "import them one by one; --dry-run alone lists their folders";
+            let message = format!("{} certificates cannot share one name or one directory", all.len());
+            let hint = "import them one by one; --dry-run alone lists their directories";
             return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
         }
         _ => {}

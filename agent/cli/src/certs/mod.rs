@@ -58,7 +58,7 @@ fn tell(answer: &impl Serialize, words: impl Display, console: &mut Console) -> 
 fn confirm(means: &str, question: &str, console: &mut Console) -> Outcome {
     if !console.can_ask() {
         let error = ApiError::new(ErrorCode::Refused, format!("nothing was changed: {means}"));
-        return Err(error.hint("--yes goes on").into());
+        return Err(error.hint("pass --yes to proceed").into());
     }
     let mut about = Table::default();
     about.row([means]);

@@ -95,11 +95,11 @@ async fn test(request: &TestPlugin, client: &Client, console: &mut Console) -> O
         false => console.table(&show::findings(&test.findings))?,
     }
     if !test.passed {
-        let error = ApiError::new(ErrorCode::Failed, format!("{name} does not prove {domain}"));
+        let error = ApiError::new(ErrorCode::Failed, format!("{name} cannot validate {domain}"));
         return Err(error
-            .hint("correct what the nodes found, and test again; no CA was asked")
+            .hint("fix the problems that the nodes found and test again; no CA was contacted")
             .into());
     }
-    console.say(format_args!("{name} proves {domain}"));
+    console.say(format_args!("{name} can validate {domain}"));
     Ok(())
 }

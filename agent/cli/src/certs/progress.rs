@@ -37,7 +37,7 @@ pub(super) async fn follow(
     console: &mut Console,
 ) -> Outcome {
     let name = cert.name.clone();
-    let look = format!("`peerage cert show {name}` tells more");
+    let look = format!("`peerage cert show {name}` shows the details");
     if waiting.no_wait {
         return tell(&cert, format!("{name} is {}: {look}", word(cert.state)), console);
     }
@@ -70,7 +70,7 @@ pub(super) async fn follow(
         _ if state.needs_person() => ApiError::new(ErrorCode::Failed, words)
             .hint(format!("{look}, and `peerage cert order {name}` tries again now")),
         _ => ApiError::new(ErrorCode::NotReached, words)
-            .hint(format!("the nodes go on by themselves: {look}")),
+            .hint(format!("the nodes continue in the background: {look}")),
     };
     if console.wants_json() {
         console.json(&cert)?;

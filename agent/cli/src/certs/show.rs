@@ -19,7 +19,7 @@ pub(super) fn list(certs: &[Cert], console: &mut Console) -> Outcome {
     if console.wants_json() || certs.is_empty() {
         return tell(&certs, "no certificates: `peerage cert add NAME DOMAIN` adds one", console);
     }
-    let mut table = Table::new(&["NAME", "STATE", "ENDS", "DEPLOYED", "CA", "NAMES", "MESSAGE"]);
+    let mut table = Table::new(&["NAME", "STATE", "EXPIRES", "DEPLOYED", "CA", "NAMES", "MESSAGE"]);
     for cert in certs {
         let issuer = cert.fields.get("account").or(cert.fields.get("type")).map(bare);
         let names = cert.fields.get("names").and_then(|names| names.as_array());
@@ -49,7 +49,7 @@ pub(super) fn cert(cert: &Cert, console: &mut Console) -> Outcome {
     head.row(["Certificate", &cert.name]);
     head.row(["State", &word(cert.state)]);
     if let Some(why) = &cert.why {
-        head.row(["Why", why]);
+        head.row(["Reason", why]);
     }
     head.row(["Fields", &fields(&cert.fields)]);
     let steps: &[Step] = match cert.fields.contains_key("account") {
@@ -82,7 +82,7 @@ fn instance(instance: &CertInstance, steps: &[Step]) -> Table {
             0 => next,
             failures => format!("{next}, after {}", count(failures.into(), "failure")),
         };
-        table.row(["  Next order", &next]);
+        table.row(["  Next renewal", &next]);
     }
     if let Some(holder) = &instance.holder {
         table.row(["  Ordered by", holder]);
@@ -120,7 +120,7 @@ fn deployments(instances: &[CertInstance]) -> Table {
 
 /// Renders the pre-flight results, one row per node.
 pub(super) fn findings(findings: &[Finding]) -> Table {
-    let mut table = Table::new(&["SEEN FROM", "NAME", "LOOKED AT", "PRE-FLIGHT"]);
+    let mut table = Table::new(&["CHECKED FROM", "NAME", "TARGET", "PRE-FLIGHT"]);
     for Finding { from, name, target, fault } in findings {
         table.row([from.as_str(), name, target, fault.as_deref().unwrap_or("passes")]);
     }
@@ -133,7 +133,7 @@ pub(super) fn plan(plan: &Plan) -> Table {
         "Certificates",
         &format!("{}, of which {} to order", plan.certificates, plan.orders),
     ]);
-    table.row(["Names of one", &plan.example.join(", ")]);
+    table.row(["Names (example)", &plan.example.join(", ")]);
     for Cost { limit, subject, needed, left, .. } in &plan.costs {
         table.row([
             "Limit",
@@ -141,25 +141,25 @@ pub(super) fn plan(plan: &Plan) -> Table {
         ]);
     }
     let takes = match (plan.seconds, plan.days) {
-        (0, _) => "no wait: no known limit holds it up".to_owned(),
+        (0, _) => "no wait: within all known limits".to_owned(),
         (seconds, 0 | 1) => HowLong(Duration::from_secs(seconds)).to_string(),
         (_, days) => count(days, "day"),
     };
     table.row(["Takes", &takes]);
     if let Some(cheaper) = &plan.cheaper {
-        table.row(["Cheaper", cheaper]);
+        table.row(["Alternative", cheaper]);
     }
     table
 }
 
 pub(super) fn step(step: Step) -> &'static str {
     match step {
-        Step::Key => "the key is made",
+        Step::Key => "the key is generated",
         Step::Queued => "the order is queued",
         Step::Permitted => "the limits allow it",
         Step::Ordered => "the CA has opened the order",
         Step::Challenged => "the challenges are known",
-        Step::Checked => "the pre-flight is over",
+        Step::Checked => "the pre-flight is complete",
         Step::Validated => "the CA has validated all names",
         Step::Issued => "the certificate is issued",
         Step::Deployed => "its nodes have deployed it",

@@ -21,13 +21,13 @@ pub(super) async fn one(text: &str, client: &Client) -> Result<Guest, ApiError> 
             format!("no guest {text} is known that you may look at"),
         )
         .hint(format!(
-            "`peerage guests --on {}` lists them, and tells of engines that do not answer",
+            "`peerage guests --on {}` lists them, and reports engines that do not respond",
             name.node
         ))),
         ref several => {
             let full = |guest: &&Guest| format!("{}/{}:{}", guest.node, guest.engine, guest.key);
             let all = several.iter().map(full).collect::<Vec<_>>().join(" or ");
-            Err(usage(format!("{text} names {} guests: say {all}", several.len())))
+            Err(usage(format!("{text} matches {} guests: use {all}", several.len())))
         }
     }
 }
@@ -51,7 +51,7 @@ impl Choice {
         let message =
             format!("the guests of {} are not known, and were left out", self.unknown.join(", "));
         Err(ApiError::new(ErrorCode::Failed, message)
-            .hint("ask again, or name the nodes that you mean with node:NAME")
+            .hint("try again, or select the nodes with node:NAME")
             .into())
     }
 }
@@ -83,7 +83,7 @@ pub(super) async fn several(
         let message = format!(
             "{target:?} is neither names such as NODE/NAME, nor a target such as tag:prod name:web-*"
         );
-        return Err(usage(message).hint("`peerage who-has NAME` tells on which node a guest is"));
+        return Err(usage(message).hint("`peerage who-has NAME` shows on which node a guest is"));
     }
     let tree = client.call(&GetTree { target: target.clone(), bare: false }).await?;
     say_troubles(&tree, console);
@@ -91,7 +91,7 @@ pub(super) async fn several(
         tree.iter().filter(|branch| !branch.known).map(|branch| branch.name.clone()).collect();
     match tree.into_iter().flat_map(|branch| branch.guests).collect::<Vec<_>>() {
         guests if guests.is_empty() => {
-            Err(ApiError::new(ErrorCode::NotFound, format!("no guest fits {target}")))
+            Err(ApiError::new(ErrorCode::NotFound, format!("no guest matches {target}")))
         }
         guests => Ok(Choice { guests, is_target: true, unknown }),
     }

@@ -124,7 +124,7 @@ async fn show(name: &str, client: &Client, console: &mut Console) -> Outcome {
         ("managed by", guest.managed_by.as_ref().map(ToString::to_string)),
         ("tags", Some(guest.tags.join(","))),
         ("member", guest.member.clone()),
-        ("rights on", Some(path.clone())),
+        ("permission path", Some(path.clone())),
         ("stop", effects.get(Action::Stop.word()).cloned()),
     ] {
         table.row([name, or_unknown(value.as_deref())]);
@@ -210,7 +210,7 @@ async fn power(action: Action, args: PowerArgs, client: &Client, console: &mut C
     if console.wants_json() {
         console.json(&told)?;
     } else if guests.is_empty() {
-        console.say("nothing is to be done");
+        console.say("nothing to do");
     }
     match failed {
         0 => choice.end(),

@@ -50,7 +50,7 @@ pub(crate) async fn guests(args: GuestsArgs, client: &Client, console: &mut Cons
     let options = options.into_iter().filter_map(|(key, value)| Some(format!("{key}:{}", value?)));
     let target = args.target.into_iter().chain(options).collect::<Vec<_>>().join(" ");
     let request = GetTree { target: target.clone(), bare: false };
-    let mut tree = console.attend("asking the nodes", client.call(&request)).await?;
+    let mut tree = console.attend("querying the nodes", client.call(&request)).await?;
     let follow = WatchGuests { target, ..WatchGuests::default() };
     let mut changes = if args.watch { Some(client.follow(&follow).await?) } else { None };
     let ages_too = console.shows_to_a_person() && !console.wants_json();
@@ -102,14 +102,14 @@ pub(crate) async fn who_has(
     console: &mut Console,
 ) -> Outcome {
     let holders =
-        console.attend("asking the nodes", client.call(&WhoHas { what: what.clone() })).await?;
+        console.attend("querying the nodes", client.call(&WhoHas { what: what.clone() })).await?;
     if holders.is_empty() {
         let error = ApiError::new(
             ErrorCode::NotFound,
             format!("no node and no guest is known to have {what}"),
         );
         return Err(error
-            .hint("`peerage tree` tells of engines and nodes whose guests are not known")
+            .hint("`peerage tree` reports engines and nodes whose guests are not known")
             .into());
     }
     if console.wants_json() {

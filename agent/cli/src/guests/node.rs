@@ -128,9 +128,9 @@ fn tell(report: &DrainReport, is_plan: bool, console: &mut Console) -> Outcome {
         return Ok(());
     }
     let hint = format!(
-        "mend the cause and ask again; `peerage node resume {node}` starts what was stopped"
+        "fix the cause and try again; `peerage node resume {node}` starts what was stopped"
     );
-    Err(ApiError::new(ErrorCode::Failed, format!("not all guests of {node} have followed"))
+    Err(ApiError::new(ErrorCode::Failed, format!("not all guests of {node} changed state"))
         .hint(hint)
         .into())
 }
@@ -156,7 +156,7 @@ async fn tag(
             .map(|member| member.id)
             .collect();
         if nodes.is_empty() {
-            return Err(ApiError::new(ErrorCode::NotFound, format!("no node fits {text}")).into());
+            return Err(ApiError::new(ErrorCode::NotFound, format!("no node matches {text}")).into());
         }
     }
     let mut all = Vec::new();

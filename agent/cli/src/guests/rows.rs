@@ -69,7 +69,8 @@ pub(super) fn say_troubles(branches: &[Branch], console: &mut Console) {
     for branch in branches {
         if !branch.known {
             console.say(format_args!(
-                "the guests of {} are not known: it does not answer, and no keeper has them",
+                "the guests of {} are not known: it does not respond, and no other node has a \
+                 replica of its inventory",
                 branch.name
             ));
         }

@@ -18,14 +18,14 @@ pub struct TreeArgs {
 
 pub(crate) async fn tree(args: TreeArgs, client: &Client, console: &mut Console) -> Outcome {
     let request = GetTree { target: args.target.join(" "), bare: false };
-    let branches = console.attend("asking the nodes", client.call(&request)).await?;
+    let branches = console.attend("querying the nodes", client.call(&request)).await?;
     if console.wants_json() {
         return console.json(&branches);
     }
     // A user who may view one guest is not necessarily allowed to view the local node.
     let name = match client.call(&GetStatus {}).await {
         Ok(status) => {
-            status.datacenter.map_or("(no Data Center)".to_owned(), |datacenter| datacenter.name)
+            status.datacenter.map_or("(standalone)".to_owned(), |datacenter| datacenter.name)
         }
         Err(_) => "Data Center".to_owned(),
     };

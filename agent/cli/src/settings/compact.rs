@@ -8,12 +8,12 @@ use super::{Client, Console, Outcome};
 
 pub(super) async fn compact(client: &Client, console: &mut Console) -> Outcome {
     let work = client.call(&CompactSettings {});
-    let compacted = console.attend("forgetting history and rewriting the journal", work).await?;
+    let compacted = console.attend("discarding history and rewriting the journal", work).await?;
     if console.wants_json() {
         return console.json(&compacted);
     }
     console.table(&table(&compacted))?;
-    console.say(format_args!("{} forgotten", count(compacted.forgotten, "change")));
+    console.say(format_args!("{} discarded", count(compacted.forgotten, "change")));
     Ok(())
 }
 

@@ -15,19 +15,19 @@ pub(super) async fn list(request: ListDeeds, client: &Client, console: &mut Cons
         return console.json(&deeds);
     }
     if deeds.is_empty() {
-        console.say(format_args!("nothing that {} has signed is kept", request.node));
+        console.say(format_args!("no changes signed by {} are stored", request.node));
         return Ok(());
     }
     console.table(&table(&deeds))?;
     console.say(format_args!(
-        "to take back what it wrote to the settings: peerage settings revert --by {} --since TIME",
+        "to revert its changes to the settings: peerage settings revert --by {} --since TIME",
         request.node
     ));
     Ok(())
 }
 
 fn table(deeds: &[Deed]) -> Table {
-    let mut table = Table::new(&["AT", "ACTOR", "HOLDS", "WHAT IT DID", "TAKEN BACK BY"]);
+    let mut table = Table::new(&["AT", "ACTOR", "CURRENT", "CHANGE", "REVERT WITH"]);
     for deed in deeds {
         let Deed { change: wrote, path, .. } = deed;
         let did = match deed.kind {
@@ -58,12 +58,12 @@ pub(super) async fn take_back(
         return Ok(());
     }
     super::approve::warn_of_all_pending(client, console).await;
-    reached("what was taken back", &taken.wait)?;
+    reached("the revert", &taken.wait)?;
     match taken.lost.len() {
         0 => Ok(()),
         lost => {
             let lost = count(lost as u64, "field");
-            let message = format!("{lost} could not be taken back: see above");
+            let message = format!("{lost} could not be reverted: see above");
             let hint = "set them by hand: `peerage settings set PATH FIELD=VALUE`";
             Err(ApiError::new(ErrorCode::Failed, message).hint(hint).into())
         }
@@ -72,8 +72,8 @@ pub(super) async fn take_back(
 
 /// Describes the revert of one document in one line.
 pub(super) fn as_before(DocumentBack { path, set, unset }: &DocumentBack) -> String {
-    let back = (!set.is_empty()).then(|| format!("{} as before", set.join(", ")));
-    let gone = (!unset.is_empty()).then(|| format!("{} taken away", unset.join(", ")));
+    let back = (!set.is_empty()).then(|| format!("{} restored", set.join(", ")));
+    let gone = (!unset.is_empty()).then(|| format!("{} unset", unset.join(", ")));
     let what: Vec<_> = back.into_iter().chain(gone).collect();
     format!("{path}: {}", what.join("; "))
 }
@@ -86,20 +86,20 @@ fn told(taken: &TakenBack) -> Vec<String> {
     lines.extend(documents.iter().map(as_before));
     for LostField { path, field } in lost {
         lines.push(format!(
-            "{path}: {field} stays as {name} wrote it: the value before is not kept"
+            "{path}: {field} stays as {name} wrote it: the previous value is no longer stored"
         ));
     }
     for id in invites {
         lines.push(format!("invitation {id}: revoked"));
     }
     for member in members {
-        lines.push(format!("{name} let {member} in, and it stays: peerage remove {member}"));
+        lines.push(format!("{name} admitted {member}, which is still a member: peerage remove {member}"));
     }
     let all = count(documents.len() as u64, "document");
     lines.push(match (dry_run, commits) {
-        (true, _) => format!("{all} would be taken back; nothing was written"),
-        (false, 0 | 1) => format!("{all} taken back"),
-        (false, commits) => format!("{all} taken back, in {commits} commits"),
+        (true, _) => format!("{all} would be reverted; nothing was written"),
+        (false, 0 | 1) => format!("{all} reverted"),
+        (false, commits) => format!("{all} reverted, in {commits} commits"),
     });
     lines
 }
@@ -133,11 +133,11 @@ mod tests {
             wait,
         };
         let expected = [
-            "dns/lan: server as before; mirror, port taken away",
-            "dns/lan: zone stays as pve-3 wrote it: the value before is not kept",
+            "dns/lan: server restored; mirror, port unset",
+            "dns/lan: zone stays as pve-3 wrote it: the previous value is no longer stored",
             "invitation 0badcafe: revoked",
-            "pve-3 let pve-9 in, and it stays: peerage remove pve-9",
-            "1 document taken back",
+            "pve-3 admitted pve-9, which is still a member: peerage remove pve-9",
+            "1 document reverted",
         ];
         assert_eq!(told(&taken), expected);
     }

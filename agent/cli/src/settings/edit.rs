@@ -154,12 +154,12 @@ async fn save(
 
 fn overtaken(both: &BTreeSet<String>, now: &Fields) -> ApiError {
     let is = |field: &String| match now.get(field) {
-        Some(value) => format!("{field} is {value} by now"),
-        None => format!("{field} is taken away by now"),
+        Some(value) => format!("{field} is now {value}"),
+        None => format!("{field} is now unset"),
     };
     let fields = both.iter().map(is).collect::<Vec<_>>().join("; ");
-    let message = format!("somebody else has changed the same meanwhile: {fields}");
-    ApiError::new(ErrorCode::Changed, message).hint("make it what it should be, and save")
+    let message = format!("the same fields were changed concurrently: {fields}");
+    ApiError::new(ErrorCode::Changed, message).hint("set the values that you want, and save")
 }
 
 fn tell(outcome: &WriteOutcome, console: &mut Console) -> Outcome {
@@ -192,7 +192,7 @@ async fn read(path: &str, client: &Client) -> Result<StampedDocument, ApiError> 
 /// Opens `shown` in the editor and returns the edited text.
 async fn edited(shown: &str) -> Result<String, Stop> {
     let failed = |error: &dyn std::fmt::Display| {
-        ApiError::new(ErrorCode::Failed, format!("cannot let you edit: {error}"))
+        ApiError::new(ErrorCode::Failed, format!("cannot run the editor: {error}"))
     };
     let mut file = tempfile::Builder::new().prefix("peerage-").suffix(".toml").tempfile()?;
     file.write_all(shown.as_bytes())?;
@@ -255,7 +255,8 @@ fn page(path: &str, fields: &Fields, section: Option<&SectionInfo>) -> Result<St
     if let Some(section) = section.filter(|section| !section.types.is_empty() && of_type.is_none())
     {
         page +=
-            "\n# What it is. The other fields depend on it: save, and open it again to see them.\n";
+            "\n# The document's type. The other fields depend on it: save, and open it again to \
+             see them.\n";
         for one in &section.types {
             page += &format!("#type = \"{}\"    # {}\n", one.name, one.about);
         }
@@ -276,7 +277,7 @@ fn infos<'s>(section: &'s SectionInfo, of_type: Option<&str>) -> Vec<&'s FieldIn
 
 fn about(info: &FieldInfo) -> String {
     let required = if info.required { " (required)" } else { "" };
-    let default = info.default.iter().map(|default| format!("; {default} where it is missing"));
+    let default = info.default.iter().map(|default| format!("; default: {default}"));
     format!("{}{required}: {}{}", info.about, info.expected, default.collect::<String>())
 }
 
@@ -288,9 +289,9 @@ fn key(field: &str) -> String {
 
 fn toml_of(path: &str, field: &str, value: &Value) -> Result<toml::Value, ApiError> {
     toml::Value::try_from(value).map_err(|_| {
-        let message = format!("{field} of {path} holds a value that TOML does not have");
+        let message = format!("{field} of {path} has a value that TOML cannot represent");
         ApiError::new(ErrorCode::Refused, message).hint(
-            "change this document by `peerage settings set`, or by `apply` with a file of JSON",
+            "change this document with `peerage settings set`, or with `apply` and a JSON file",
         )
     })
 }

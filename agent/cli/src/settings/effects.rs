@@ -16,7 +16,7 @@ pub struct StatusArgs {
 
 pub(super) async fn status(args: StatusArgs, client: &Client, console: &mut Console) -> Outcome {
     let request = ListEffects { path: args.path };
-    let effects = console.attend("asking the nodes", client.call(&request)).await?;
+    let effects = console.attend("querying the nodes", client.call(&request)).await?;
     if console.wants_json() {
         return console.json(&effects);
     }
@@ -31,7 +31,7 @@ pub(super) async fn status(args: StatusArgs, client: &Client, console: &mut Cons
         0 => String::new(),
         unused => format!("; on {unused} of them nothing uses it"),
     };
-    console.say(format_args!("as it is set on {good} of {} nodes{files}", effects.len()));
+    console.say(format_args!("applied on {good} of {} nodes{files}", effects.len()));
     Ok(())
 }
 

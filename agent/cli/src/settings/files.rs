@@ -20,7 +20,7 @@ const FILE_BYTES_MAX: u64 = 1 << 30;
 
 pub(super) async fn export(client: &Client, console: &mut Console) -> Outcome {
     let all = ListDocuments::default();
-    let documents = console.attend("asking the agent", client.call(&all)).await?;
+    let documents = console.attend("querying the agent", client.call(&all)).await?;
     // Always print indented JSON, even without `--json`, so that two exports can be diffed.
     console.json_text(&documents)
 }
@@ -92,8 +92,8 @@ pub(super) async fn apply(args: ApplyArgs, client: &Client, console: &mut Consol
     } else {
         let (changed, removed) = applied.paths.split_at(applied.changed.min(applied.paths.len()));
         let verbs = match dry_run {
-            true => ["would change", "would be taken away"],
-            false => ["changed", "taken away"],
+            true => ["would change", "would be removed"],
+            false => ["changed", "removed"],
         };
         for (paths, verb) in [changed, removed].into_iter().zip(verbs) {
             paths.iter().for_each(|path| console.say(format!("{path}: {verb}")));
@@ -140,7 +140,7 @@ fn told(applied: &Applied) -> String {
     let of = |count: &usize| if *count == 1 { "document" } else { "documents" };
     if *changed + *removed == 0 {
         return format!(
-            "nothing to change: {unchanged} {} so already",
+            "nothing to change: {unchanged} {} up to date",
             match unchanged {
                 1 => "document is",
                 _ => "documents are",
@@ -192,7 +192,7 @@ fn read(file: &Path, console: &mut Console) -> Result<Vec<Document>, Stop> {
     files.retain(|file| Form::named(file).is_some());
     files.sort();
     if files.is_empty() {
-        let message = format!("no file in {name} says documents");
+        let message = format!("{name} contains no settings files");
         let hint = "their names end with .toml, .yaml, .yml or .json";
         return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
     }

@@ -20,19 +20,19 @@ pub(super) async fn go_back(
         let WentBack { documents, lost, dry_run, .. } = &went;
         documents.iter().for_each(|back| console.say(one_line(&as_before(back))));
         for LostField { path, field } in lost {
-            console.say(one_line(&format!("{path}: {field} stays: how it stood then is not kept")));
+            console.say(one_line(&format!("{path}: {field} is unchanged: its value at that time is no longer stored")));
         }
         let all = count(documents.len() as u64, "document");
         console.say(match dry_run {
-            true => format!("{all} would be as before; nothing was written"),
-            false => format!("{all} as before"),
+            true => format!("{all} would be rolled back; nothing was written"),
+            false => format!("{all} rolled back"),
         });
     }
     if went.dry_run {
         return Ok(());
     }
     super::approve::warn_of_all_pending(client, console).await;
-    reached("what is as before", &went.wait)
+    reached("the rollback", &went.wait)
 }
 
 /// Verifies the signatures of the history on the queried node.
@@ -47,7 +47,7 @@ pub(super) async fn verify(client: &Client, console: &mut Console) -> Outcome {
     }
     let (changes, nodes) = (count(*changes as u64, "change"), count(*nodes as u64, "node"));
     let Some(first) = wrong.first() else {
-        console.say(format_args!("{changes} by {nodes}: each is what its node has signed"));
+        console.say(format_args!("{changes} by {nodes}: all signatures are valid"));
         return Ok(());
     };
     let message = format!(
@@ -55,6 +55,6 @@ pub(super) async fn verify(client: &Client, console: &mut Console) -> Outcome {
         first.path
     );
     let hint =
-        "`peerage settings history --by NODE` shows what a node wrote, and `revert` takes it back";
+        "`peerage settings history --by NODE` shows what a node wrote, and `revert` reverts it";
     Err(ApiError::new(ErrorCode::Failed, message).hint(hint).into())
 }

@@ -10,11 +10,11 @@ use super::{Client, Console, Outcome};
 const NAMED_MAX: usize = 3;
 
 pub(super) async fn lag(client: &Client, console: &mut Console) -> Outcome {
-    let members = console.attend("asking the agent", client.call(&ListLag {})).await?;
+    let members = console.attend("querying the agent", client.call(&ListLag {})).await?;
     if console.wants_json() {
         return console.json(&members);
     }
-    let mut table = Table::new(&["NAME", "HOLDS", "BEHIND", "SINCE", "SAID", "WHY"]);
+    let mut table = Table::new(&["NAME", "SETTINGS", "BEHIND", "SINCE", "REPORTED", "REASON"]);
     for member in &members {
         let Lag { name, digest, in_sync, age_s, since, message, .. } = member;
         let holds = match (in_sync, digest) {
@@ -35,9 +35,9 @@ pub(super) async fn lag(client: &Client, console: &mut Console) -> Outcome {
     }
     console.table(&table)?;
     match members.iter().filter(|member| !member.in_sync).count() {
-        0 => console.say("all nodes hold the same settings"),
+        0 => console.say("all nodes are in sync"),
         behind => console.say(format_args!(
-            "{behind} of {} nodes do not hold the same yet; they get it as soon as they can",
+            "{behind} of {} nodes are not in sync yet; they catch up automatically",
             members.len()
         )),
     }

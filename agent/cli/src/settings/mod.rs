@@ -158,6 +158,6 @@ fn reached(what: &str, wait: &WaitOutcome) -> Result<(), Stop> {
     for reason in &wait.reasons {
         message = format!("{message}; {reason}");
     }
-    let hint = "nothing needs to be done again: the others get it as soon as they can";
+    let hint = "there is no need to repeat it: the other nodes catch up automatically";
     Err(ApiError::new(ErrorCode::NotReached, message).hint(hint).into())
 }

@@ -28,11 +28,12 @@ pub(super) async fn schema(args: SchemaArgs, client: &Client, console: &mut Cons
         return console.json(&sections);
     }
     if all {
-        let mut table = Table::new(&["SECTION", "WHAT IT IS FOR"]);
+        let mut table = Table::new(&["SECTION", "DESCRIPTION"]);
         sections.iter().for_each(|section| table.row([&section.name, &section.about]));
         console.table(&table)?;
         console.say(
-            "what lies in no section is free; `peerage settings schema SECTION` tells the fields",
+            "documents outside these sections may have any fields; `peerage settings schema \
+             SECTION` shows the fields",
         );
         return Ok(());
     }
@@ -47,18 +48,18 @@ fn show(section: &SectionInfo, of_type: Option<&str>, console: &mut Console) -> 
     console.line(&format!("{name}: {about}"))?;
     let Some(wanted) = of_type else {
         if !types.is_empty() {
-            let mut table = Table::new(&["TYPE", "WHAT IT IS"]).indented(2);
+            let mut table = Table::new(&["TYPE", "DESCRIPTION"]).indented(2);
             types.iter().for_each(|one| table.row([&one.name, &one.about]));
             console.table(&table)?;
             console
-                .say(format!("`peerage settings schema {name} TYPE` tells the fields of a type"));
+                .say(format!("`peerage settings schema {name} TYPE` shows the fields of a type"));
         }
         return console.table(&fields(section.fields.iter()));
     };
     let Some(found) = types.iter().find(|one| one.name == wanted) else {
         let names: Vec<_> = types.iter().map(|one| one.name.as_str()).collect();
         let hint = match &names[..] {
-            [] => "its documents are all alike: leave the type out".to_owned(),
+            [] => "this section has no types: leave the type out".to_owned(),
             names => format!("it has: {}", names.join(", ")),
         };
         let message = format!("{name} has no type {wanted:?}");
@@ -68,7 +69,7 @@ fn show(section: &SectionInfo, of_type: Option<&str>, console: &mut Console) -> 
 }
 
 fn fields<'f>(fields: impl Iterator<Item = &'f FieldInfo>) -> Table {
-    let mut table = Table::new(&["FIELD", "", "WHAT IT IS FOR", "EXPECTED", "DEFAULT"]).indented(2);
+    let mut table = Table::new(&["FIELD", "", "DESCRIPTION", "EXPECTED", "DEFAULT"]).indented(2);
     for field in fields {
         let marks =
             [(field.required, "required"), (field.fixed, "fixed"), (field.secret, "secret")];

@@ -72,7 +72,7 @@ pub(super) async fn list(args: ListArgs, client: &Client, console: &mut Console)
         if !document.lost.is_empty() {
             let fields = document.lost.join(", ");
             console.warn(one_line(&format!(
-                "{}: how {fields} stood then is not kept any more",
+                "{}: the values of {fields} at that time are no longer stored",
                 document.path
             )));
         }
@@ -83,7 +83,7 @@ pub(super) async fn list(args: ListArgs, client: &Client, console: &mut Console)
 /// Warns about the schema violations of a document.
 fn warn_of(path: &str, faults: &[String], console: &mut Console) {
     for fault in faults {
-        console.warn(one_line(&format!("{path} does not fit its section: {fault}")));
+        console.warn(one_line(&format!("{path} does not match the schema of its section: {fault}")));
     }
 }
 
@@ -133,7 +133,7 @@ pub struct GetArgs {
 /// Fails if requested secrets could not be decrypted, naming each field and the reason.
 fn all_opened<'d>(unopened: impl Iterator<Item = (&'d String, &'d String)>) -> Outcome {
     let told = Vec::from_iter(
-        unopened.map(|(field, why)| one_line(&format!("{field} does not open: {why}"))),
+        unopened.map(|(field, why)| one_line(&format!("cannot decrypt {field}: {why}"))),
     );
     if told.is_empty() {
         Ok(())
@@ -165,8 +165,8 @@ pub(super) async fn get(args: GetArgs, client: &Client, console: &mut Console) -
         }
         if let Some(fields) = &document.in_force {
             console.say(match change(fields, &[], false) {
-                fields if fields.is_empty() => "no state without faults is known".to_owned(),
-                fields => format!("the latest state that fits: {fields}"),
+                fields if fields.is_empty() => "no valid state is known".to_owned(),
+                fields => format!("the last valid state: {fields}"),
             });
         }
         return all_opened(document.unopened.iter());
@@ -218,7 +218,7 @@ pub(super) async fn history(args: HistoryArgs, client: &Client, console: &mut Co
     if console.wants_json() {
         return console.json(&entries);
     }
-    let mut table = Table::new(&["STAMP", "AT", "WRITER", "ACTOR", "SHOWS", "CHANGE"]);
+    let mut table = Table::new(&["STAMP", "AT", "WRITER", "ACTOR", "CURRENT", "CHANGE"]);
     for entry in &entries {
         let mut said = change(&entry.set, &entry.unset, entry.removed);
         if let Some(until) = &entry.tried_until {
@@ -226,7 +226,7 @@ pub(super) async fn history(args: HistoryArgs, client: &Client, console: &mut Co
         }
         if !entry.left_out.is_empty() {
             let fields = entry.left_out.join(", ");
-            said = format!("{said} (and values of {fields}, which history has let go)");
+            said = format!("{said} (and values of {fields}, which are no longer stored)");
         }
         table.row([
             entry.stamp.as_str(),
@@ -248,21 +248,21 @@ pub(super) async fn secrets(client: &Client, console: &mut Console) -> Outcome {
     let mut table = Table::new(&["DOCUMENT", "FIELD", "KNOWN TO"]);
     for ExposedSecret { path, field, known_to } in &exposed {
         let known_to = match known_to.as_slice() {
-            [] => "no member can open it".to_owned(),
+            [] => "no member can decrypt it".to_owned(),
             names => names.join(", "),
         };
         table.row([&one_line(path), field, &known_to]);
     }
     match exposed.len() {
-        0 => console.say("no node that is gone knows a secret"),
+        0 => console.say("no former member knows a secret"),
         secrets => {
             console.table(&table)?;
             console.say(format_args!(
-                "{} to set anew: change each where it is used, then here with `peerage settings set`",
+                "{} to rotate: change each where it is used, then here with `peerage settings set`",
                 count(secrets as u64, "secret")
             ));
             if exposed.iter().any(|secret| secret.path.starts_with(OF_USERS)) {
-                console.say("`peerage user totp NAME` gives a user a new key for its codes");
+                console.say("`peerage user totp NAME` gives a user a new TOTP key");
             }
             if exposed.iter().any(|secret| secret.path == "ca") {
                 console.say("`peerage ca rotate`, and then --finish, gives the CA a new key");
@@ -294,7 +294,7 @@ pub(super) async fn conflicts(client: &Client, console: &mut Console) -> Outcome
     }
     let conflicts = count(conflicts.len() as u64, "conflict");
     console.say(format_args!(
-        "{conflicts}; to settle one: peerage settings settle PATH FIELD --take mine|theirs|VALUE"
+        "{conflicts}; to resolve one: peerage settings resolve PATH FIELD --take mine|theirs|VALUE"
     ));
     Ok(())
 }

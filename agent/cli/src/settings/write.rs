@@ -90,7 +90,7 @@ fn asked(field: &str, console: &mut Console) -> Result<String, Stop> {
             ErrorCode::BadRequest,
             format!("{field} was not set: type it in one line"),
         );
-        return Err(error.hint(format!("give a secret of several lines by {field}=@FILE")).into());
+        return Err(error.hint(format!("pass a multi-line secret as {field}=@FILE")).into());
     }
     Ok(typed)
 }
@@ -167,7 +167,8 @@ pub(super) async fn try_out(args: TryArgs, client: &Client, console: &mut Consol
         // Print this before checking the wait: a trial that cuts nodes off fails the wait, and the
         // user must still learn that it will be reverted.
         console.say(format_args!(
-            "all nodes go back by themselves in {lasts}, unless: peerage settings confirm {path}"
+            "all nodes revert automatically in {lasts}, unless you run: peerage settings confirm \
+             {path}"
         ));
     }
     reached(&outcome.path, &outcome.wait)
@@ -240,8 +241,7 @@ async fn secret_fields(path: &str, client: &Client) -> BTreeSet<String> {
 /// it stays in the shell history.
 fn warn_of_secret(field: &str, console: &mut Console) {
     console.warn(format_args!(
-        "{field} is a secret, and it stands in your shell's history now: better set it by \
-         {field}=- or {field}=@FILE"
+        "{field} is a secret, and is now in your shell's history: prefer {field}=- or {field}=@FILE"
     ));
 }
 

@@ -100,7 +100,7 @@ async fn an_unfit_request_leaves_the_certificate_in_force() {
         (CertFiles { mode: 0o644, ..new.clone() }, "mode 0644"),
         (CertFiles { owner: Some("no-such-user".into()), ..new.clone() }, "has no user"),
         (CertFiles { key: host.cert("0c").key, ..new.clone() }, "does not belong"),
-        (CertFiles { key: "hunter2".into(), ..new.clone() }, "no PEM"),
+        (CertFiles { key: "hunter2".into(), ..new.clone() }, "not valid PEM"),
         (CertFiles { chain: new.chain.clone() + &new.key, ..new.clone() }, "holds a private key"),
     ] {
         assert_refused(host.deploy(&cert).await, words);

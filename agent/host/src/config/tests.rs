@@ -222,7 +222,7 @@ fn links_that_are_wrong_are_told_with_their_key_and_the_reason() {
     for (text, words) in [
         ("[[link]]\naddress = '10.0.0.300'\n", ["link", "four numbers from 0 to 255"]),
         ("[[link]]\naddress = 'pve_1..lan'\n", ["link", "nothing before one of its dots"]),
-        ("[[link]]\naddress = 'fe80::1'\n", ["link", "one cable"]),
+        ("[[link]]\naddress = 'fe80::1'\n", ["link", "link-local"]),
         ("[[link]]\naddress = '10.0.1.5'\npriority = 0\n", ["link", "from 1 (the best) to 255"]),
         ("[[link]]\naddress = '10.0.1.5'\npriority = -1\n", ["link", "from 1 (the best) to 255"]),
         ("[[link]]\naddress = '10.0.1.5'\nprio = 1\n", ["prio", "priority"]),

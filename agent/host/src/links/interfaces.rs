@@ -218,7 +218,7 @@ mod tests {
         let mut turned = found.clone();
         turned.reverse();
         assert_eq!(ordered(found), expected);
-        assert_eq!(ordered(turned), expected, "whatever order the kernel tells them in");
+        assert_eq!(ordered(turned), expected, "the kernel's order does not matter");
     }
 
     #[test]

@@ -125,7 +125,7 @@ impl Sources {
         let set = kept.and_then(|kept| match serde_json::from_slice::<Vec<Link>>(&kept) {
             Ok(links) => Some(links).filter(|links| !links.is_empty()),
             Err(error) => {
-                warn!(%error, "the links that were set do not read: `peerage links set` them again");
+                warn!(%error, "cannot parse the stored links: set them again with `peerage links set`");
                 None
             }
         });
@@ -239,7 +239,7 @@ pub struct LinksHandle {
 impl std::fmt::Debug for Order {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Take(links, _) => f.debug_tuple("Take").field(links).finish(),
+            Self::Take(links, _) => f.debug_tuple("Set").field(links).finish(),
             Self::Confirm(_) => f.write_str("Confirm"),
             Self::Try(links, lasts, _) => f.debug_tuple("Try").field(links).field(lasts).finish(),
         }
@@ -463,7 +463,7 @@ impl HostChanges {
 
     fn untold(error: io::Error) -> Self {
         let every = HowLong(LOOK_EVERY);
-        warn!(%error, "the kernel does not tell of changed addresses: they are read every {every}");
+        warn!(%error, "the kernel does not report address changes: polling every {every}");
         Self::Untold
     }
 

@@ -17,8 +17,8 @@ pub async fn warn_of_names(names: Resolver, mut addresses: watch::Receiver<Vec<A
         for name in told.difference(&known) {
             if let Err(unresolved) = names.resolve(name).await {
                 warn!(
-                    "other nodes are told to find this one at {name}, and here {unresolved}; where \
-                     it does not resolve for them either, they cannot find this node by it"
+                    "this node advertises {name}, and here {unresolved}; if the name does not \
+                     resolve on other nodes either, they cannot reach this node by it"
                 );
             }
         }

@@ -61,7 +61,7 @@ impl Detour {
 
 impl fmt::Debug for Detour {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Detour({} through {})", self.peer.short(), self.through.short())
+        write!(f, "RelayPath({} through {})", self.peer.short(), self.through.short())
     }
 }
 
@@ -217,7 +217,7 @@ impl DetourSocket {
 
 impl fmt::Debug for DetourSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DetourSocket").field("socket", &self.socket).finish_non_exhaustive()
+        f.debug_struct("RelaySocket").field("socket", &self.socket).finish_non_exhaustive()
     }
 }
 

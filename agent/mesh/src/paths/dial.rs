@@ -75,7 +75,7 @@ pub enum DialError {
         is_self: bool,
     },
     /// The node refused the connection at its only address because it is at capacity.
-    #[error("it has no room for more callers just now, try again")]
+    #[error("it cannot accept more connections right now, try again")]
     Full,
     /// The node refused this one.
     #[error("refused: {0}")]
@@ -394,7 +394,7 @@ impl Dialler {
                 tokio::select! {
                     biased;
                     () = detour.refused.notified() => {
-                        Err(DialError::Lost("the member in between does not reach it".to_owned()))
+                        Err(DialError::Lost("the relay node cannot reach it".to_owned()))
                     }
                     result =
                         self.handshake(peer, alpn, detour.address, at, &self.detour_transport) =>
@@ -469,6 +469,6 @@ mod tests {
         };
         assert!(matches!(failure(&["10.0.0.1:1"]), DialError::Full));
         let of_two = failure(&["10.0.0.1:1", "10.0.0.2:1"]);
-        assert!(of_two.to_string().contains("no room for more callers"), "{of_two}");
+        assert!(of_two.to_string().contains("cannot accept more connections"), "{of_two}");
     }
 }

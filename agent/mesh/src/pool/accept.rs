@@ -79,7 +79,7 @@ async fn handshake(
         Some(Ok(Ok(connection))) => connection,
         Some(Ok(Err(error))) => return tracing::debug!(%remote, %error, "a handshake failed"),
         Some(Err(_)) => return tracing::debug!(%remote, "a handshake took too long"),
-        None => return tracing::debug!(%remote, "a handshake gave its place to another source"),
+        None => return tracing::debug!(%remote, "a handshake was evicted in favour of another source"),
     };
     let Some(peer) = tls::peer_of(&connection) else {
         return connection.close(CloseCode::Protocol.number().into(), b"no key was shown");
@@ -134,16 +134,16 @@ async fn member(pool: &Arc<Pool>, connection: Connection, peer: NodeId, place: P
                 // The peer dropped this connection for another one or stopped, or this node is not
                 // in a cluster.
                 GreetError::Connection(_) | GreetError::Standalone => {
-                    tracing::debug!(%peer, %remote, %error, "a peer hung up at the door");
+                    tracing::debug!(%peer, %remote, %error, "a peer disconnected before authenticating");
                 }
                 // This node has left its cluster, and the dialling member does not know that yet.
                 GreetError::RefusedHere(refusal) if refusal.code == RefusalCode::Standalone => {
-                    tracing::debug!(%peer, %remote, %refusal, "this node belongs nowhere");
+                    tracing::debug!(%peer, %remote, %refusal, "this node is not in a cluster");
                 }
                 _ => {
                     let told = pool.refusals.come((id, error.to_string()));
                     if let Some(repeated) = told {
-                        tracing::info!("{peer} at {remote} was not let in: {error}{repeated}");
+                        tracing::info!("{peer} at {remote} was rejected: {error}{repeated}");
                     }
                 }
             }

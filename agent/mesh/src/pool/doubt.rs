@@ -64,7 +64,7 @@ async fn until_answered(pool: &Arc<Pool>, peer: &Arc<Peer>) -> Option<u64> {
     // The next send starts a new monitor.
     watch.end_look();
     pool.counters.doubts.add(1);
-    tracing::debug!(peer = %peer.id.short(), path = %peer.path(), "not answered");
+    tracing::debug!(peer = %peer.id.short(), path = %peer.path(), "ACK timeout");
     pool.tend(peer.id);
     None
 }

@@ -71,7 +71,7 @@ pub(crate) async fn relay(pool: Weak<Pool>, mut messages: mpsc::Receiver<Message
             }
             Ok(Detour::Cannot { to }) => pool.refused_detour(to, from),
             Err(error) => {
-                tracing::debug!(peer = %from.short(), %error, "a message about a detour");
+                tracing::debug!(peer = %from.short(), %error, "invalid relay message");
             }
         }
     }

@@ -40,7 +40,7 @@ async fn a_host_that_is_late_makes_few_connections_at_once() {
     }
     assert_eq!(dials(), 2, "the others wait");
     let began = Instant::now();
-    until("those that wait for an answer make room for two more", || dials() == 4).await;
+    until("the hanging dials release permits for two more", || dials() == 4).await;
     a.mesh.slow_down(1);
     until("and all that wait go on once it is on time", || dials() == 10).await;
     assert!(began.elapsed() < DIAL_TIMEOUT, "not only when the first had failed");

@@ -132,7 +132,7 @@ async fn one_that_is_held_to_be_dead_is_let_go_unless_it_answers() {
     assert!(a.mesh.peer(b.id).is_some_and(|peer| !peer.doubted));
     a.mesh.forgive(b.id);
     world.cuts.cut_between(a.address(), b.address());
-    until("it is in doubt", || {
+    until("it is suspect", || {
         a.mesh.send_datagram(b.id, Bytes::from_static(b"there?"));
         a.mesh.peer(b.id).is_some_and(|peer| peer.doubted)
     })

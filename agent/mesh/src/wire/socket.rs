@@ -102,7 +102,7 @@ impl HearingSocket {
             SocketAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6RecvErr, &true),
         };
         if let Err(error) = v4.and(v6) {
-            tracing::warn!(%error, "refused ports go unheard");
+            tracing::warn!(%error, "cannot receive ICMP errors: closed ports are detected only by timeouts");
         }
         Ok(Self {
             state: UdpSocketState::new((&socket).into())?,
@@ -233,7 +233,7 @@ impl AsyncUdpSocket for HearingSocket {
 
 impl fmt::Debug for HearingSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HearingSocket").field("io", &self.io).finish_non_exhaustive()
+        f.debug_struct("IcmpAwareSocket").field("io", &self.io).finish_non_exhaustive()
     }
 }
 
@@ -260,7 +260,7 @@ impl UdpPoller for Room {
 
 impl fmt::Debug for Room {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Room").finish_non_exhaustive()
+        f.debug_struct("SendBufferPoller").finish_non_exhaustive()
     }
 }
 
@@ -334,7 +334,7 @@ mod tests {
                 assert_eq!(other.recv(&mut buffer).unwrap(), 1);
                 assert_eq!(buffer[0], n, "nothing was lost on the way to {alive}");
             }
-            let first = tokio::time::timeout(BOUND, told.recv()).await.expect("it is told");
+            let first = tokio::time::timeout(BOUND, told.recv()).await.expect("it is reported");
             assert_eq!(first.unwrap(), canonical(dead));
         }
     }
@@ -383,7 +383,7 @@ mod tests {
         tokio::task::yield_now().await;
         let dead = closed(Ipv4Addr::LOCALHOST);
         send(&socket, dead, b"is anybody there?");
-        let told = tokio::time::timeout(BOUND, told.recv()).await.expect("it is told");
+        let told = tokio::time::timeout(BOUND, told.recv()).await.expect("it is reported");
         assert_eq!(told.unwrap(), dead);
         assert!(!reader.is_finished(), "there is nothing to read");
         reader.abort();

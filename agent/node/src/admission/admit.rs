@@ -90,7 +90,7 @@ impl<S: Surroundings> Admitter<S> {
             Err(refusal) => return refuse(&mut send, refusal).await,
         };
         let Some(_served) = self.pending.serve(joiner, connection.remote_address()) else {
-            let cause = "another host with this node's key is just being let in".to_owned();
+            let cause = "another host with this node's key is being admitted right now".to_owned();
             return refuse(&mut send, Refusal::Busy(cause)).await;
         };
         let asks = Asks { request, joiner, binding, remote: connection.remote_address() };
@@ -128,7 +128,7 @@ impl<S: Surroundings> Admitter<S> {
     /// joiner has to wait. Returns this member's name.
     async fn would_admit(&self, asks: &Asks, at_door: JoinDoor) -> Result<String, Refusal> {
         let judged = self.judge(asks)?;
-        let busy = || Refusal::Busy("as many nodes as can are being let in just now".to_owned());
+        let busy = || Refusal::Busy("too many nodes are joining right now".to_owned());
         let _turn = at_door.proven().await.ok_or_else(busy)?;
         self.check_gone(&judged).await?;
         self.check_reachable(asks).await?;
@@ -145,7 +145,7 @@ impl<S: Surroundings> Admitter<S> {
     ) -> Result<Judged, Stop> {
         let joiner = asks.joiner;
         let judged = self.judge(asks)?;
-        let busy = || Refusal::Busy("as many nodes as can are being let in just now".to_owned());
+        let busy = || Refusal::Busy("too many nodes are joining right now".to_owned());
         let _turn = at_door.proven().await.ok_or_else(busy)?;
         let _pending = Forgotten { pending: &self.pending, invite: judged.terms.invite, joiner };
         if judged.already {
@@ -257,7 +257,7 @@ impl<S: Surroundings> Admitter<S> {
             if replica.agreements() != agreements {
                 // A GC round has completed, and the joiner may lack changes below the new
                 // watermark.
-                return Err(Refusal::Busy("the members have just agreed on what to forget".into()));
+                return Err(Refusal::Busy("the members have just garbage-collected deleted settings".into()));
             }
             let mut edits = bench.admitting(&views.roster, &judged, &asks, &seen);
             if let Some(replaced) = judged.replaces {

@@ -193,7 +193,7 @@ pub enum NotDialled {
 impl fmt::Display for NotDialled {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Full => f.write_str("it has no room for more callers just now, try again"),
+            Self::Full => f.write_str("it cannot accept more connections right now, try again"),
             Self::Failed(cause) => f.write_str(cause),
         }
     }
@@ -498,7 +498,7 @@ mod tests {
     async fn a_seed_without_room_is_dialled_again_a_few_times() {
         let seed =
             Seed { node: NodeId([1; 32]), addresses: vec!["10.0.0.1:4747".parse().unwrap()] };
-        for (full, told) in [(3, "silent"), (FULL_TRIES, "silent"), (FULL_TRIES + 1, "no room")] {
+        for (full, told) in [(3, "silent"), (FULL_TRIES, "silent"), (FULL_TRIES + 1, "cannot accept more connections")] {
             let (dialler, mut tried) = (FullFor(full.into()), Vec::new());
             assert!(reach(&seed, &dialler, &mut tried).await.is_none());
             assert!(tried[0].contains(told), "{full}: {tried:?}");

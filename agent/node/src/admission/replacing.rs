@@ -46,8 +46,8 @@ impl<S: Surroundings> Admitter<S> {
                     return Ok(());
                 }
                 format!(
-                    "{} sees only {alive} of {others} other members, so it cannot tell; `peerage \
-                     remove` takes out those that are gone",
+                    "{} sees only {alive} of {others} other members, so it cannot be sure; \
+                     `peerage remove` takes out those that are gone",
                     roster.name_of(&self.me)
                 )
             }

@@ -64,7 +64,7 @@ impl<S: Surroundings> Admitter<S> {
         // fail, so the other gets a retryable refusal instead of "used up".
         used.extend(answers.iter().flat_map(|a| &a.pending).filter(|id| **id < joiner));
         uses_left(terms, used.len()).map_err(|_| {
-            Refusal::Busy("other nodes are just being let in by the same Join Information".into())
+            Refusal::Busy("other nodes are joining with the same Join Information right now".into())
         })
     }
 }

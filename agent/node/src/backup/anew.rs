@@ -36,13 +36,13 @@ impl Backup {
             let fields: Vec<&str> = conflicts.iter().map(|c| c.field.as_str()).collect();
             let fields = fields.join(", ");
             format!(
-                "{path}: the edits that lost in the conflict about {fields}; its history tells them"
+                "{path}: the edits that lost in the conflict about {fields}; its history shows them"
             )
         });
         let is_sealed = |(_, value, _): &(&Field, &Value, &SignedChange)| is_sealed(value);
         let sealed = self.replica.documents("").flat_map(|(path, document)| {
             let secrets = document.fields().filter(is_sealed);
-            secrets.map(move |(field, ..)| format!("{path}: the secret {field}; set it anew"))
+            secrets.map(move |(field, ..)| format!("{path}: the secret {field}; set it again"))
         });
         let lost = lost.chain(sealed);
         Anew { edits, left_out: access.left_out.into_iter().chain(lost).collect() }

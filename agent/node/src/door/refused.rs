@@ -87,7 +87,7 @@ impl Refused {
         let admissions =
             changes.into_iter().filter(|c| c.dot.writer.node == peer && is_admission(c));
         let changes = admissions.chain(ends).collect();
-        info!(peer = roster.name_of(&peer), "tells how its membership ended");
+        info!(peer = roster.name_of(&peer), "reports how its membership ended");
         self.merge(changes, true).await;
     }
 

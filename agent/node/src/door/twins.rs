@@ -133,7 +133,7 @@ impl Twins {
         };
         let known = status.hello.start().filter(|known| *known != start)?;
         if !self.mesh.answers(peer, PROOF_OF_LIFE).await {
-            info!(peer = self.members.roster().name_of(&peer), "its agent started anew");
+            info!(peer = self.members.roster().name_of(&peer), "its agent restarted");
             return None;
         }
         let hello = Hello::clone(&status.hello);

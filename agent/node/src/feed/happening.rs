@@ -96,8 +96,8 @@ impl Happening {
             RosterEvent::Unaccepted(member) => {
                 let (name, why) = (&member.name, roster.why_unaccepted(member));
                 let message = format!(
-                    "{name} lets nobody in until it is accepted: {}; `peerage members accept {name}` \
-                     if it is to stay, `peerage remove {name}` if not",
+                    "{name} cannot admit nodes until it is accepted: {}; `peerage members accept \
+                     {name}` if it is to stay, `peerage remove {name}` if not",
                     why.unwrap_or_default()
                 );
                 named("unaccepted", name, member.id, message)

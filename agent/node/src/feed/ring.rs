@@ -55,7 +55,7 @@ pub struct Following<T> {
 
 /// A string that is not a valid feed cursor.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no place in a stream: it is told as the id of its events, such as 7-120")]
+#[error("{0:?} is not a position in a stream: use the id of an event, such as 7-120")]
 pub struct NoPlace(pub String);
 
 /// An item in the ring, possibly built lazily.
@@ -375,7 +375,7 @@ mod tests {
                 }
             }
         }
-        assert_eq!((missed, told.len() as u64 + missed), (1000, many), "each is told or counted");
+        assert_eq!((missed, told.len() as u64 + missed), (1000, many), "each is delivered or counted");
         assert!(told.is_sorted());
     }
 

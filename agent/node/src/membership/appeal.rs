@@ -61,7 +61,7 @@ impl Appeal {
         let path = member_path(&self.members.me);
         match self.replica.write_by_any_clock(path, objecting, actor, false).await {
             Ok(_) => {
-                info!("this node objects to its removal, which waits for a second member's word");
+                info!("this node objects to its removal, which needs a second member's confirmation");
                 true
             }
             Err(error) => {

@@ -141,8 +141,8 @@ impl Forgetting {
         let bytes = progress.room.settings.markers + progress.room.records.markers;
         (lasted > AWAY_MAX).then(|| {
             let message = format!(
-                "{name} has been away for {}: until it is back, the members keep for it what is gone \
-                 ({} kB) and who wrote ({} starts of agents)",
+                "{name} has been away for {}: until it is back, the members cannot discard the \
+                 records of deleted settings ({} kB) and of past writers ({} starts of agents)",
                 HowLong(lasted),
                 bytes / 1000,
                 progress.writers
@@ -214,7 +214,7 @@ impl Forgetting {
                 }
                 Some(CutAnswer::No(Objection::Writes(writer))) => _ = writing.insert(writer),
                 objection => {
-                    debug!(?objection, "the members do not agree on what can be forgotten yet");
+                    debug!(?objection, "the members do not agree on a GC watermark yet");
                     return Err(None);
                 }
             }

@@ -88,7 +88,7 @@ pub(super) async fn take_frames(
                     debug!(peer = %from.short(), %error, "a push was skipped");
                 }
                 Err(error) => {
-                    warn!(peer = %from.short(), %error, "a push came to nothing");
+                    warn!(peer = %from.short(), %error, "a push failed");
                     if error.is_the_peers_fault() {
                         mesh.close(from, CloseCode::Protocol, &error.to_string());
                     }

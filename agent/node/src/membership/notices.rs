@@ -15,8 +15,8 @@ use crate::notices::Notices;
 use crate::replica::{Progress, ReplicaHandle};
 
 /// The hint for a nearly full settings quota.
-const MAKE_ROOM: &str = "take away what is not needed: `peerage settings unset PATH`; `peerage \
-                         status` shows how much lives, and a write that is refused what takes most";
+const MAKE_ROOM: &str = "remove unneeded settings: `peerage settings unset PATH`; `peerage status` shows the usage, \
+     and a rejected write lists the largest consumers";
 
 /// The notice kinds that are cleared when the membership ends.
 pub(super) const OF_A_MEMBER: [NoticeKind; 14] = [
@@ -157,9 +157,9 @@ fn held_back(me: &roster::Member, roster: &Roster) -> Option<State> {
 fn incomplete_vitals(others: usize, circle: usize) -> Option<State> {
     (others > CIRCLE_MAX && circle < others).then(|| {
         let message = format!(
-            "of {others} other members {circle} tell this node their version, load and digest; \
-             who is alive is known of all"
+            "of {others} other members {circle} send this node their version, load and digest; who \
+             is alive is known of all"
         );
-        State::new(message, "ask another node for those that are not told here")
+        State::new(message, "ask another node for the members that are not shown here")
     })
 }

@@ -150,6 +150,6 @@ async fn mend(replica: &ReplicaHandle) {
     match replica.transact(Actor::agent(), false, decide).await {
         Ok(_) => warn!("a member had written over this node's keys of secrets"),
         Err(Untransacted::Decided(())) => {}
-        Err(Untransacted::Failed(error)) => debug!(%error, "this node's keys are not mended yet"),
+        Err(Untransacted::Failed(error)) => debug!(%error, "this node's keys are not repaired yet"),
     }
 }

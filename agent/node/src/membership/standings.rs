@@ -46,7 +46,7 @@ pub(super) async fn follow_liveness(
                 follow_up(&members, &mesh, &tasks, event.node, (event.from, event.to));
             }
             Err(RecvError::Lagged(missed)) => {
-                warn!(missed, "changes of liveness went by untold");
+                warn!(missed, "some liveness events were dropped");
                 for (node, standing) in members.standings().iter() {
                     follow_up(&members, &mesh, &tasks, *node, (State::Unknown, standing.state));
                 }

@@ -275,7 +275,7 @@ impl Timekeeper {
                     let _ = measured.try_send(Measurements { ahead_ms, era, is_round: false });
                 }
                 Ok(Ok(None)) => {}
-                other => debug!(peer = %from.short(), ?other, "a look at the clock broke off"),
+                other => debug!(peer = %from.short(), ?other, "a clock query failed"),
             }
         });
     }

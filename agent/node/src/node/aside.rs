@@ -78,7 +78,7 @@ impl Node {
         let put = self.parts.store.archive(&format!("{reason}-{at}")).await;
         let backup = put.map_err(NodeError::PutAside)?;
         turn.left_over = None;
-        info!(backup = %backup.display(), "what it had is kept");
+        info!(backup = %backup.display(), "the cluster data was archived");
         Ok(backup)
     }
 

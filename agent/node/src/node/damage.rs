@@ -181,7 +181,7 @@ impl Lab {
         block(home.store.close());
         end(home);
         let (home, again) = start(self.dir.path()).unwrap_or_else(|e| panic!("{what}: {e}"));
-        assert_eq!(again, Vec::<String>::new(), "{what}, told before: {told:?}");
+        assert_eq!(again, Vec::<String>::new(), "{what}, reported before: {told:?}");
         assert!(home.image.damage.is_none() && !home.is_behind, "{what}: {:?}", home.image.damage);
         assert_eq!(home.image.meta, image.meta, "{what}");
         self.stands_as_before(&home, what);
@@ -399,7 +399,7 @@ fn every_damage_at_every_record(standing: Standing) {
         let cases = DAMAGES.len() * records.len();
         eprintln!("{standing:?}, closed: {is_closed}: {came_up} of {cases} starts came up");
         assert!(broken.is_empty(), "{broken:#?}");
-        assert!(came_up * 2 > cases, "what can be mended is mended");
+        assert!(came_up * 2 > cases, "repairable damage is repaired");
     }
 }
 

@@ -96,7 +96,7 @@ pub(super) fn loaded(datacenter: DataCenterId, disk: StoreDisk, image: Image) ->
 fn read(changes: Vec<Arc<[u8]>>) -> impl Iterator<Item = SignedChange> {
     changes.into_iter().filter_map(|bytes| {
         SignedChange::trust(bytes)
-            .inspect_err(|error| error!(%error, "a stored change does not read"))
+            .inspect_err(|error| error!(%error, "a stored change cannot be decoded"))
             .ok()
     })
 }

@@ -24,14 +24,15 @@ pub enum NodeError {
         id: DataCenterId,
     },
     /// Another transition is in progress.
-    #[error("this node is just founding, joining or leaving")]
+    #[error("this node is busy creating, joining or leaving a cluster")]
     Turning,
     /// Another host with this node's key is the active member.
     #[error("{0}")]
     Twin(String),
     /// The node is still a member. With a new key it would silently become an unknown node to the
     /// others.
-    #[error("this node is a member of {name}: with another identity it would be a stranger there")]
+    #[error("this node is a member of {name}: with another identity the other nodes would not \
+         recognize it")]
     StillMember {
         /// The Data Center's name.
         name: String,
@@ -98,7 +99,7 @@ pub enum NodeError {
 #[derive(Debug, thiserror::Error)]
 pub enum MeetError {
     /// The Join Information names only the node itself.
-    #[error("this Join Information was made on this very node, and names nobody else to meet")]
+    #[error("this Join Information was made on this very node, and names no other node to reconnect to")]
     OnlyItself,
     /// No seed answers.
     #[error("no seed of the Join Information can be reached: {}", .0.join("; "))]

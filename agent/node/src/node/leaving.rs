@@ -143,8 +143,8 @@ fn nobody_heard(name: &str) -> Notice {
     Notice {
         message: "no other member confirmed that it heard, so they show this node as down".into(),
         hint: format!(
-            "this agent tells those who look for it, for as long as it runs; if it goes first, \
-             `peerage remove {name}` on one of them"
+            "this agent informs the members that contact it, for as long as it runs; if it goes \
+             first, `peerage remove {name}` on one of them"
         ),
         removed: false,
     }

@@ -289,7 +289,8 @@ impl Found<'_> {
             )?;
             let admission = trace.roster.admission(&me, &name, &[], None, at_ms);
             self.say(image, trace, member_path(&me), admission, plan)?;
-            plan.tell("this node's own admission was damaged, and no other member holds it: it is written anew");
+            plan.tell("this node's own admission was damaged, and no other member holds it: it is \
+                 written again");
         }
         let alone = trace.roster.others(me).next().is_none();
         if let (true, "", Some((_, name))) = (
@@ -411,8 +412,8 @@ impl Found<'_> {
             let notice = Notice { message: format!("this node {how}"), hint: hint.into(), removed };
             plan.keep(image, META_NOTICE, notice.bytes());
             plan.tell(
-                "whether this node was taken out of a Data Center is lost: it joins one only when it \
-                 is told to",
+                "whether this node was taken out of a Data Center is lost: it joins one only when \
+                 it is explicitly asked to",
             );
         }
     }

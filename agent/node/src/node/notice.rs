@@ -16,11 +16,10 @@ pub(super) const REMOVED_HINT: &str = "to join again it needs a new identity: `p
                             new Join Information";
 
 /// The hint for a duplicate identity, caused by a cloned disk.
-pub const TWIN_HINT: &str = "if this host is the copy, give it an identity of its own: \
-                             `peerage reset --identity`; if it is the one to stay, stop the other \
-                             for good, do the same here, and take the name over by `peerage join \
-                             --replace` with Join Information of another member; starting it anew \
-                             changes nothing";
+pub const TWIN_HINT: &str = "if this host is the copy, give it an identity of its own: `peerage reset --identity`; if it \
+     is the one to stay, stop the other for good, do the same here, and take the name over by \
+     `peerage join --replace` with Join Information of another member; restarting it changes \
+     nothing";
 
 /// A message for the operator that is shown until the condition is resolved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

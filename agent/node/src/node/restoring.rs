@@ -152,7 +152,7 @@ impl Node {
         let membership = self.membership().ok_or(NodeError::Standalone)?;
         let (new, old) = (&membership.roster().datacenter_name, &backup.datacenter);
         let made = backup.made.as_ref().map(|made| format!(" of {made}")).unwrap_or_default();
-        let message = format!("{} founded {new} out of a backup{made} of {old}", actor.who);
+        let message = format!("{} created {new} from a backup{made} of {old}", actor.who);
         self.tell("restored", message);
         Ok(Refounded { membership, backup, left_out, kept })
     }
@@ -164,7 +164,7 @@ impl Node {
         self.tell("restored", String::from_utf8_lossy(message).into_owned());
         let told = Write::MetaDelete { name: META_RESTORED };
         if let Err(error) = self.parts.store.commit(vec![told]).await {
-            tracing::warn!(%error, "the return of this node is told again at its next start");
+            tracing::warn!(%error, "the identity restore will be reported again at the next start");
         }
     }
 

@@ -74,7 +74,7 @@ impl Node {
             }
         } else {
             Notice {
-                message: format!("this node left {datacenter} on {at}, as the others tell it"),
+                message: format!("this node left {datacenter} on {at}, according to the other nodes"),
                 hint: LEFT_HINT.into(),
                 removed,
             }
@@ -107,7 +107,8 @@ impl Node {
         // Not `Leaving`, because the other host remains a member under this identity.
         self.parts.mesh.disconnect_all(CloseCode::Done, "another host has this identity");
         if let Err(error) = self.parts.store.commit(vec![notice.write(META_TWIN)]).await {
-            error!(%error, "that this host was refused is forgotten at its next start");
+            error!(%error, "cannot record that this host was refused; it will not be remembered after a \
+                 restart");
         }
         self.twin.send_replace(Some(notice.clone()));
         self.parts.membership.send_replace(None);
@@ -123,7 +124,7 @@ pub(super) async fn follow_ends(node: Arc<Node>, mut ends: mpsc::Receiver<End>) 
         match end {
             End::Standing(standing) => {
                 if let Err(error) = node.park(&standing).await {
-                    error!(%error, "this node could not put itself aside");
+                    error!(%error, "this node could not archive its cluster data");
                 }
             }
             End::Twin { by, cause } => node.keep_apart(&by, &cause).await,

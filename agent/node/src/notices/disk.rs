@@ -109,7 +109,7 @@ mod tests {
         board.wait_for(|board| board.standing().count() == 0).await.unwrap();
         let told = told(&happenings).await;
         assert_eq!(told.len(), 2, "{told:?}");
-        assert_eq!(told[1], "disk the disk takes what is written again");
+        assert_eq!(told[1], "disk writing to the disk works again");
         store.commit(write()).await.unwrap();
     }
 }

@@ -80,7 +80,7 @@ impl Notices {
             !stood.is_empty()
         });
         for kind in stood {
-            self.tell(kind, "this ended with what it was about".to_owned(), "ends");
+            self.tell(kind, "this notice no longer applies".to_owned(), "ends");
         }
     }
 
@@ -144,7 +144,7 @@ mod tests {
         notices.set(NoticeKind::Disk, None);
         assert_eq!(notices.board().borrow().standing().count(), 0);
         let expected =
-            ["disk the disk is full; free some space", "disk the disk takes what is written again"];
+            ["disk the disk is full; free some space", "disk writing to the disk works again"];
         assert_eq!(told(&happenings).await, expected);
     }
 }

@@ -74,10 +74,10 @@ mod tests {
     async fn of_members_that_bring_much_one_does_and_none_is_kept_out_for_long() {
         let here = Arc::new(Bringing::default());
         let [one, two, three] = [1, 2, 3].map(|n| NodeId([n; 32]));
-        let (begun, first) = (Instant::now(), here.begin(one, true).expect("nobody else does"));
+        let (begun, first) = (Instant::now(), here.begin(one, true).expect("no other sync is running"));
         assert!(here.begin(two, true).is_none());
         assert!(here.begin(two, true).is_none(), "asking again does not help");
-        assert!(matches!(here.begin(three, false), Some(None)), "little may always come");
+        assert!(matches!(here.begin(three, false), Some(None)), "small syncs are always admitted");
 
         let ends = async {
             sleep(WAIT_MAX / 3).await;
@@ -86,7 +86,7 @@ mod tests {
         assert!(tokio::join!(ends, here.until_turn_of(two)).1);
         assert_eq!(begun.elapsed(), WAIT_MAX / 3);
 
-        let _faster = here.begin(three, true).expect("nobody else does");
+        let _faster = here.begin(three, true).expect("no other sync is running");
         assert!(here.begin(two, true).is_none());
         assert!(here.begin(one, true).is_none());
         let (_, may) = tokio::join!(here.until_turn_of(one), async {

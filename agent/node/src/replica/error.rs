@@ -21,7 +21,7 @@ pub enum WriteFailure {
     Disk(Arc<str>),
     /// The node is leaving the cluster, or its agent is stopping. The write may or may not have
     /// been applied.
-    #[error("this node is just leaving the Data Center, or its agent stops")]
+    #[error("this node is leaving the cluster, or its agent is stopping")]
     Stopping,
 }
 
@@ -32,25 +32,25 @@ pub enum SyncError {
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// The peer sent a frame that cannot be decoded.
-    #[error("the peer sent a frame that does not read: {0}")]
+    #[error("the peer sent a frame that cannot be decoded: {0}")]
     Decode(#[from] DecodeError),
     /// The peer sent a change that does not verify.
-    #[error("the peer sent a change that does not hold: {0}")]
+    #[error("the peer sent an invalid change: {0}")]
     Change(#[from] ChangeError),
     /// The peer omitted a value from a change, and no locally known change supersedes that value.
-    #[error("the peer sent a change, and left out what belongs to it")]
+    #[error("the peer sent an incomplete change")]
     Abridged,
     /// The peer claims a GC watermark that the other members do not have.
-    #[error("the peer says that all members agreed on something, and they do not say so")]
+    #[error("the peer claims a garbage-collection watermark that the other members do not confirm")]
     Alone,
     /// The peer sent an unexpected frame, or stopped sending.
     #[error("the peer {0}")]
     Peer(&'static str),
     /// The GC watermark advanced during the session. The next session uses the new one.
-    #[error("what the members have agreed on has changed meanwhile")]
+    #[error("the garbage-collection watermark changed during the sync")]
     Moved,
     /// A large sync from another member is already in progress.
-    #[error("another member is just bringing as much")]
+    #[error("a large sync from another member is in progress")]
     Brought,
     /// Large packets do not reach the peer (MTU black hole).
     #[error("nothing larger than a small packet arrives there")]

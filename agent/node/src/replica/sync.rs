@@ -206,10 +206,10 @@ where
         let cuts = replica.read(|replica| replica.stored_floor().latest().to_vec()).await?;
         let SyncFrame::Cuts(cuts) = exchange(&mut send, &mut recv, SyncFrame::Cuts(cuts)).await?
         else {
-            return Err(SyncError::Peer("did not say what the members agreed on"));
+            return Err(SyncError::Peer("did not send its garbage-collection certificates"));
         };
         if cuts.len() > LATEST_MAX {
-            return Err(SyncError::Peer("names more agreements than a member keeps"));
+            return Err(SyncError::Peer("sent too many garbage-collection certificates"));
         }
         let told = cuts.clone();
         let lost = move |replica: &Replica| told.iter().any(|agreed| replica.has_lost(agreed));
@@ -290,7 +290,7 @@ where
                 let floor = replica.read(|replica| replica.shared_floor()).await?;
                 receipts.note_vector(peer, &vector, &floor);
             }
-            _ => return Err(SyncError::Peer("went on after its end")),
+            _ => return Err(SyncError::Peer("sent data after the end of the session")),
         }
         Ok(received)
     };
@@ -317,7 +317,7 @@ where
 {
     match exchange(send, recv, SyncFrame::Have(ours.clone())).await? {
         SyncFrame::Have(theirs) => Ok(theirs),
-        _ => Err(SyncError::Peer("did not say what it has")),
+        _ => Err(SyncError::Peer("did not send its state summary")),
     }
 }
 
@@ -353,10 +353,10 @@ async fn take_over<R: AsyncRead + Unpin>(
                 floor.extend_from_slice(&part);
             }
             SyncFrame::Done(seen) => break seen,
-            _ => return Err(SyncError::Peer("said something out of turn")),
+            _ => return Err(SyncError::Peer("sent an unexpected frame")),
         }
         if bytes > HOLDINGS_BYTES_MAX {
-            return Err(SyncError::Peer("holds more than any member can"));
+            return Err(SyncError::Peer("sent a snapshot that exceeds the size limit"));
         }
     };
     let received = changes.len();
@@ -394,7 +394,7 @@ async fn receive<R: AsyncRead + Unpin>(
                     verified.send(new).await.map_err(|_| WriteFailure::Stopping)?;
                 }
                 SyncFrame::Done(seen) => return Ok((received, seen)),
-                _ => return Err(SyncError::Peer("said something out of turn")),
+                _ => return Err(SyncError::Peer("sent an unexpected frame")),
             }
         }
     };
@@ -449,7 +449,7 @@ async fn write<S: AsyncWrite + Unpin>(send: &mut S, frame: SyncFrame) -> Result<
     for frame in frame.split() {
         let bytes = frame.encode();
         let outcome = timeout(FRAME_TIMEOUT, write_frame(send, &bytes, FRAME_BYTES_MAX)).await;
-        outcome.map_err(|_| SyncError::Peer("takes nothing in"))??;
+        outcome.map_err(|_| SyncError::Peer("stopped reading"))??;
     }
     Ok(())
 }
@@ -465,7 +465,7 @@ async fn read_within<R: AsyncRead + Unpin>(
     let mut parts = Vec::new();
     while parts.len() < PARTS_MAX {
         let frame = timeout(patience, read_frame(recv, FRAME_BYTES_MAX)).await;
-        let frame = frame.map_err(|_| SyncError::Peer("fell silent"))??;
+        let frame = frame.map_err(|_| SyncError::Peer("stopped responding"))??;
         let frame =
             SyncFrame::decode(&frame.ok_or(SyncError::Peer("ended the stream too early"))?)?;
         match frame {
@@ -474,7 +474,7 @@ async fn read_within<R: AsyncRead + Unpin>(
             last => return Ok(last.with(parts)),
         }
     }
-    Err(SyncError::Peer("names more writers than any member has seen"))
+    Err(SyncError::Peer("sent a version vector with too many writers"))
 }
 
 #[cfg(test)]

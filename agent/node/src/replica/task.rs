@@ -157,7 +157,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         let overdue = self.desk.tell_overdue(self.clock.now());
         if let Some(change) = overdue.first() {
             let (changes, node) = (overdue.len(), change.dot.writer.node.short());
-            warn!(changes, %node, "the rest of what was written together did not come: shown without");
+            warn!(changes, %node, "the rest of a commit did not arrive in time; applying its changes without it");
         }
         self.desk.proceed()
     }
@@ -249,7 +249,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                     }
                 };
                 for error in desk.testify(incarnation, now) {
-                    warn!(%error, "a member signed two changes as one, and that could not be written down");
+                    warn!(%error, "a member signed two different changes with the same id, and the proof \
+                         could not be recorded");
                 }
                 desk.answer_after_commit(acknowledgement(reply, all));
             }
@@ -374,7 +375,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     /// Fails all pending requests with the disk error, then continues from the replica on disk.
     async fn fail(&mut self, cause: Arc<str>) -> Result<(), Arc<str>> {
         // The failure is already reported as a notice and to each waiting caller.
-        debug!(%cause, "a commit failed; nothing of it holds");
+        debug!(%cause, "a commit failed; none of its changes took effect");
         let outcome = Err(cause);
         self.desk.failed().into_iter().for_each(|reply| reply(&outcome));
         let reloaded = self.disk.reload().await;

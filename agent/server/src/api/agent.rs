@@ -117,7 +117,7 @@ pub(super) async fn to_the_end<T: Send + 'static>(
 ) -> Answer<T> {
     let done = tokio::spawn(work).await;
     done.unwrap_or_else(|error| {
-        Err(ApiError::new(ErrorCode::Internal, format!("the agent failed at it: {error}"))
-            .hint("its journal tells more"))
+        Err(ApiError::new(ErrorCode::Internal, format!("internal error in the agent: {error}"))
+            .hint("see the agent's journal for details"))
     })
 }

@@ -21,7 +21,7 @@ impl Serve<MakeBackup> for Agent {
             SHOWN.into_iter().find(|verb| !holds_everywhere(&policy, caller, *verb))
         {
             let message =
-                format!("a backup says everything, and you may not do this: {missing} on /");
+                format!("a backup contains everything, and you lack the privilege {missing} on /");
             return Err(ApiError::new(ErrorCode::Forbidden, message)
                 .hint("an administrator can make the backup"));
         }

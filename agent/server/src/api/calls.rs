@@ -86,7 +86,7 @@ impl There {
         let broken = |error: &hyper::Error| {
             let message = format!("the connection with {} broke: {error}", node.name);
             ApiError::new(ErrorCode::NodeUnreachable, message)
-                .hint("whether it did what was asked is not known: look when it is back")
+                .hint("it is unknown whether the request was carried out: check when the node is back")
         };
         let handshake = http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(|error| broken(&error))?;
@@ -135,7 +135,8 @@ impl OtherNode {
             if !self.mesh.answers(self.id, TAKEN_WITHIN).await {
                 let message = format!("{} took the call, and does not answer any more", self.name);
                 return ApiError::new(ErrorCode::NodeUnreachable, message)
-                    .hint("whether it did what was asked is not known: look when it is back");
+                    .hint("it is unknown whether the request was carried out: check when the node is \
+                         back");
             }
         }
     }
@@ -162,7 +163,7 @@ impl Agent {
         }
         let name = wanted.name.clone();
         if !wanted.is_current() {
-            let message = format!("{name} is no member any more");
+            let message = format!("{name} is no longer a member");
             return Err(ApiError::new(ErrorCode::NotFound, message));
         }
         let (id, mesh) = (wanted.id, membership.mesh.clone());
@@ -190,7 +191,7 @@ impl Agent {
                     .hint(format!("ask it on its own host, or update {name}")))
             }
             Ok(Err(Untaken::Busy)) => {
-                let message = format!("{name} has as many calls through others as it takes");
+                let message = format!("{name} has reached its limit of forwarded calls");
                 Err(ApiError::new(ErrorCode::Busy, message).hint("try again in a moment"))
             }
             Ok(Err(Untaken::Failed)) | Err(_) => Err(self.unanswered(id, name)),

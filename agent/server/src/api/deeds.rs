@@ -104,10 +104,10 @@ fn told(change: &SignedChange, views: &Views, now_ms: u64) -> Option<Told> {
         let name = roster.name_of(&id);
         let is_there = id != by && roster.is_current(&id);
         return if sets("removed") {
-            of_members(format!("removed {name}: it can only join anew"), None)
+            of_members(format!("removed {name}: it must join again to return"), None)
         } else if is_admission(change) && id != by {
             let removing = is_there.then(|| format!("peerage remove {name}"));
-            of_members(format!("let {name} in"), removing)
+            of_members(format!("admitted {name}"), removing)
         } else if sets("accepted") {
             of_members(format!("accepted {name}"), None)
         } else if sets("name") && id != by {

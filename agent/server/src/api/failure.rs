@@ -29,7 +29,7 @@ pub(super) fn member(node: &Node) -> Result<Arc<Membership>, ApiError> {
 /// Returns the error for a node that is not in a cluster.
 pub(super) fn standalone() -> ApiError {
     ApiError::new(ErrorCode::Refused, "this node is in no Data Center")
-        .hint("found one (`peerage create NAME`) or join one (`peerage join`) first")
+        .hint("create a cluster (`peerage create NAME`) or join one (`peerage join`) first")
 }
 
 /// Converts an invalid name, path or field to an API error.
@@ -52,7 +52,7 @@ pub(super) fn unresolved(error: &ResolveError) -> ApiError {
 
 pub(super) fn no_place(error: &NoPlace) -> ApiError {
     ApiError::new(ErrorCode::BadRequest, error.to_string())
-        .hint("read the state anew, then follow without an id")
+        .hint("reload the state, then follow without an id")
 }
 
 pub(super) fn not_transacted(why: Untransacted<ApiError>) -> ApiError {
@@ -77,7 +77,7 @@ pub(super) fn not_written(failure: WriteFailure) -> ApiError {
                     (ErrorCode::BadRequest, "put all fields of a document together")
                 }
                 WriteError::Bound { .. } | WriteError::Unfit { .. } => {
-                    (ErrorCode::TooLarge, "write less, or part it into several documents")
+                    (ErrorCode::TooLarge, "write less, or split it into several documents")
                 }
                 WriteError::Full(full) => {
                     return ApiError::new(ErrorCode::Full, message).hint(way_out(&full));
@@ -87,7 +87,7 @@ pub(super) fn not_written(failure: WriteFailure) -> ApiError {
         }
         WriteFailure::Clock(_) => ApiError::new(ErrorCode::Refused, message).hint(CLOCK_HINT),
         WriteFailure::Disk(_) => ApiError::new(ErrorCode::Failed, message)
-            .hint("look at the disk of the agent's data folder, and at its journal"),
+            .hint("check the disk of the agent's data directory, and the agent's journal"),
         WriteFailure::Stopping => ApiError::new(ErrorCode::Busy, message),
     }
 }
@@ -99,7 +99,8 @@ pub fn not_read(error: &BackupError) -> ApiError {
     let (code, hint) = match error {
         BackupError::Unreadable(Unreadable::Missing(_)) => (
             ErrorCode::NotFound,
-            "name a file that `peerage backup` wrote, or a folder in `backup` of a data folder",
+            "name a file that `peerage backup` wrote, or a subdirectory of `backup` in a data \
+             directory",
         ),
         BackupError::Unreadable(Unreadable::Format { .. }) => (
             ErrorCode::Refused,
@@ -125,9 +126,9 @@ fn way_out(full: &Full) -> String {
     }
     let largest = full.largest.first().map(|holder| holder.largest.to_string());
     format!(
-        "take away what is not needed: `peerage settings unset {}`, or fields of it; that is \
-         always possible, as is what makes a document smaller. `peerage status` shows what lives, \
-         and `peerage settings compact` gives the disk's room back",
+        "remove what is not needed with `peerage settings unset {}`, or remove fields of it; \
+         writes that shrink a document always succeed. `peerage status` shows the usage, and \
+         `peerage settings compact` frees disk space",
         largest.as_deref().unwrap_or("PATH")
     )
 }
@@ -144,12 +145,12 @@ pub fn not_turned(error: NodeError) -> ApiError {
             .hint("`peerage leave` first; then reset its identity, if that is still wanted"),
         NodeError::Loss(loss) => ApiError::new(ErrorCode::NeedsForce, message).hint(loss.hint()),
         NodeError::OtherPart { .. } => {
-            ApiError::new(ErrorCode::Refused, message).hint("send the backup anew, from its beginning")
+            ApiError::new(ErrorCode::Refused, message).hint("send the backup again from the beginning")
         }
         NodeError::Backup(error) => not_read(&error),
         NodeError::NoIdentity => ApiError::new(ErrorCode::Refused, message).hint(
-            "`peerage backup FILE --with-identity` puts them in; without them, `peerage restore FILE` \
-             founds a new Data Center",
+            "`peerage backup FILE --with-identity` puts them in; without them, `peerage restore \
+             FILE` creates a new cluster",
         ),
         NodeError::NoKeyPlace => ApiError::new(ErrorCode::Refused, message),
         NodeError::Standalone => standalone(),
@@ -166,7 +167,7 @@ pub fn not_turned(error: NodeError) -> ApiError {
         }
         NodeError::Join(JoinError::Unreachable { .. }) => ApiError::new(ErrorCode::Failed, message)
             .hint(
-                "check that one of these hosts is up and lets UDP in at that port, or make new \
+                "check that one of these hosts is up and accepts UDP on that port, or make new \
                  Join Information on a member that is; then paste it here",
             ),
         NodeError::Join(JoinError::Disk { error, .. }) => {
@@ -178,18 +179,19 @@ pub fn not_turned(error: NodeError) -> ApiError {
         NodeError::Join(JoinError::Newer(_)) => ApiError::new(ErrorCode::Refused, message)
             .hint("install that version on this host, then paste the same string again"),
         NodeError::Meet(MeetError::Refused { .. }) => ApiError::new(ErrorCode::Refused, message)
-            .hint("its `peerage status`, and this node's, tell more"),
+            .hint("see `peerage status` on both nodes for details"),
         NodeError::Meet(MeetError::OnlyItself) => ApiError::new(ErrorCode::Refused, message)
             .hint("`peerage invite` on one of the others prints what to paste here"),
         NodeError::Meet(MeetError::Unreachable(_)) => ApiError::new(ErrorCode::Failed, message)
             .hint(
-                "check that one of these hosts is up and lets UDP in at that port, or make new \
+                "check that one of these hosts is up and accepts UDP on that port, or make new \
                  Join Information on a member that is (`peerage invite`)",
             ),
         NodeError::Write(failure) => not_written(failure),
         NodeError::Rule(rule) => not_written(rule.into()),
         NodeError::PutAside(_) => ApiError::new(ErrorCode::Failed, message)
-            .hint("it is tried again before this node founds or joins, and when the agent starts"),
+            .hint("it is retried before this node creates or joins a cluster, and when the agent \
+                 starts"),
         NodeError::Store(error @ StoreError::Damaged(_)) => {
             ApiError::new(ErrorCode::Failed, message).hint(error.remedy())
         }

@@ -275,7 +275,7 @@ pub(super) fn unfit(path: &Path, wrong: &[Fault]) -> ApiError {
     };
     let hint = match Section::of(path.as_str()) {
         Some(section) => format!("`peerage settings schema {}` shows the fields", section.name),
-        None => format!("the guide on settings tells of schemas in the field {}", settings::SCHEMA),
+        None => format!("see the settings guide for schemas in the field {}", settings::SCHEMA),
     };
     ApiError::new(ErrorCode::BadRequest, format!("{path}: {told}{more}")).hint(hint)
 }

@@ -187,7 +187,7 @@ fn verified(
         let why = match signed {
             Err(error) => error.to_string(),
             Ok(_) if roster.member(&writer).is_none() || strangers.contains(&writer) => {
-                "it is signed by a key that was never let in".to_owned()
+                "it is signed by a key that was never admitted".to_owned()
             }
             Ok(_) => continue,
         };
@@ -237,6 +237,6 @@ mod tests {
             .wrong
         };
         assert!(wrong(altered.into())[0].why.contains("signature"));
-        assert!(wrong(bytes)[0].why.contains("never let in"));
+        assert!(wrong(bytes)[0].why.contains("never admitted"));
     }
 }

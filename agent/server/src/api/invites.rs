@@ -60,7 +60,7 @@ async fn create(
     }
     let roster = membership.roster();
     if let Some(why) = members::own_unaccepted(&membership.me, &roster) {
-        let message = format!("this node may not let others in yet: {why}");
+        let message = format!("this node may not admit other nodes yet: {why}");
         return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
             "make the Join Information on another member, or have this one accepted there: `peerage \
              members accept {}`",
@@ -169,8 +169,9 @@ fn warnings(links: &OwnLinks, seeds: &[Seed]) -> Vec<String> {
         };
         let at: Vec<_> = links.addresses().iter().map(Address::to_string).collect();
         return vec![format!(
-            "this Join Information is good on this host alone: it names {}, since {why}; once other \
-             hosts reach this one, or you told where (`peerage links set ADDRESS`), make it anew",
+            "this Join Information is good on this host alone: it names {}, since {why}; once \
+             other hosts reach this one, or you have set an address (`peerage links set ADDRESS`), \
+             create it again",
             at.join(", ")
         )];
     }

@@ -144,7 +144,7 @@ impl Serve<ResetLinks> for Agent {
 fn not_taken(error: LinksError) -> ApiError {
     match error {
         LinksError::Store(_) => ApiError::new(ErrorCode::Failed, error.to_string())
-            .hint("look at the disk of the agent's data folder, and at its journal"),
+            .hint("check the disk of the agent's data directory, and the agent's journal"),
         LinksError::Stopping => ApiError::new(ErrorCode::Busy, error.to_string()),
     }
 }

@@ -375,8 +375,8 @@ pub(super) fn held_back(member: &roster::Member, roster: &Roster) -> Option<Stri
     let why = roster.why_unaccepted(member)?;
     let name = &member.name;
     Some(format!(
-        "{why}: it lets nobody in until it is accepted (`peerage members accept {name}` on another \
-         member); if it does not belong here: `peerage remove {name}`"
+        "{why}: it cannot admit nodes until it is accepted (`peerage members accept {name}` on \
+         another member); if it does not belong here: `peerage remove {name}`"
     ))
 }
 

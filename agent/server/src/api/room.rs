@@ -36,7 +36,7 @@ impl Serve<CompactSettings> for Agent {
             let message =
                 format!("the history is forgotten, but the journal is as large as it was: {error}");
             ApiError::new(ErrorCode::Failed, message)
-                .hint("rewriting it needs room for a second one beside it, for a moment")
+                .hint("rewriting it briefly needs disk space for a second copy")
         })?;
         Ok(Compacted { forgotten, before, after: now(&self.node, &membership.replica).await? })
     }

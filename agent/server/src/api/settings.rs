@@ -211,7 +211,7 @@ async fn set(node: &Node, sight: &Sight, request: SetFields) -> Answer<WriteOutc
     for name in unset {
         let field = Field::named(&name).map_err(|e| bad_name(&e))?;
         if edit.set.contains_key(&field) {
-            let message = format!("{field} is both to be set and to be taken away");
+            let message = format!("{field} cannot be both set and unset");
             return Err(ApiError::new(ErrorCode::BadRequest, message));
         }
         edit.unset.insert(field);
@@ -398,8 +398,8 @@ fn as_it_was(
     })?;
     if let Some(field) = document.forgotten_as_of(stamp) {
         let message = format!(
-            "how {field} of {path} stood then is not kept any more, so it cannot be as it was: \
-             history yields to room, and to `peerage settings compact`"
+            "the value of {field} in {path} at that time is no longer kept, so it cannot be \
+             restored: history is discarded when space runs low, and by `peerage settings compact`"
         );
         return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
             "`peerage settings history {path}` shows what is kept; set the fields that you want"

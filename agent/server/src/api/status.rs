@@ -278,7 +278,7 @@ impl Serve<ResetIdentity> for Agent {
 
 async fn reset_identity(node: &Node, request: ResetIdentity) -> Answer<IdentityReset> {
     if !request.identity {
-        let message = "it is not said what to reset";
+        let message = "the request does not specify what to reset";
         return Err(ApiError::new(ErrorCode::BadRequest, message).hint("{\"identity\": true}"));
     }
     let renewed = node.reset_identity().await.map_err(not_turned)?;

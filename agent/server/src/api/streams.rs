@@ -202,7 +202,7 @@ mod tests {
         (1..=150).for_each(|n| feed.tell(n, 0));
         let hundred = Step { id: "7-100".to_owned(), told: Some(Told::Item(100)) };
         assert_eq!(items.recv().await, Some(hundred));
-        assert_eq!(items.recv().await, place("7-150"), "what is not told moves it on");
+        assert_eq!(items.recv().await, place("7-150"), "filtered entries advance the cursor");
     }
 
     #[tokio::test]

@@ -72,7 +72,7 @@ pub async fn serve(socket: Socket, router: Router, shutdown: CancellationToken) 
             Ok(caller) => caller,
             Err(error) => {
                 // A notice reports file descriptor exhaustion, so the debug level is enough.
-                debug!(%error, "a connection could not be taken in");
+                debug!(%error, "failed to accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -83,7 +83,7 @@ pub async fn serve(socket: Socket, router: Router, shutdown: CancellationToken) 
                 connections.spawn(async move {
                     match Peer::of(&stream) {
                         Ok(peer) => serve_one(stream, peer, router, shutdown).await,
-                        Err(error) => debug!(%error, "a caller is not known"),
+                        Err(error) => debug!(%error, "failed to identify the caller"),
                     }
                     drop(place);
                 });
@@ -107,7 +107,7 @@ pub async fn serve(socket: Socket, router: Router, shutdown: CancellationToken) 
 pub(super) async fn all_ended(mut connections: JoinSet<()>) {
     let all_ended = async { while connections.join_next().await.is_some() {} };
     if timeout(GRACE, all_ended).await.is_err() {
-        debug!("requests under way are cut off");
+        debug!("aborting in-flight requests");
     }
 }
 
@@ -148,11 +148,11 @@ pub(super) async fn until<C: GracefulConnection>(
 
 fn no_place(taken: Taken) -> ApiError {
     let message = match taken.held {
-        0 => "all places for connections to the agent are taken".to_owned(),
+        0 => "the agent has reached its connection limit".to_owned(),
         held => format!("you have {held} connections to the agent, and may have no more now"),
     };
     let hint =
-        "close some of them, or try again: places are shared out among the users of the host";
+        "close some of them, or try again: the limit is shared among the users of the host";
     ApiError::new(ErrorCode::Busy, message).hint(hint)
 }
 
@@ -169,7 +169,7 @@ async fn refuse_one(stream: UnixStream, why: ApiError) {
     builder.timer(TokioTimer::new()).header_read_timeout(REFUSING_MAX).keep_alive(false);
     let answering = builder.serve_connection(TokioIo::new(stream), refuse);
     if timeout(REFUSING_MAX, answering).await.is_err() {
-        debug!("one that was refused did not listen");
+        debug!("a refused client did not read the response in time");
     }
 }
 

@@ -75,7 +75,7 @@ pub(super) fn decode<O: Operation>(fields: Value, by: &By) -> Result<O, ApiError
 }
 
 fn malformed(error: &serde_json::Error, outline: Outline) -> ApiError {
-    ApiError::new(ErrorCode::BadRequest, format!("the request is not right: {error}"))
+    ApiError::new(ErrorCode::BadRequest, format!("the request is invalid: {error}"))
         .hint(usage(outline))
 }
 

@@ -139,14 +139,14 @@ impl Room {
 
 fn no_room(taken: Taken) -> ApiError {
     let message = match taken.held {
-        0 => "the agent has as many answers in memory as it may, which nobody reads".to_owned(),
+        0 => "the agent's memory for responses is used up by clients that do not read them".to_owned(),
         held => format!(
-            "{:.1} MB of what you asked for or sent are in the agent's memory, and there is no room \
-             for more now",
+            "your requests and responses use {:.1} MB of the agent's memory, and no more is \
+             available now",
             held as f64 / 1e6
         ),
     };
-    let hint = "read the answers that are open, or close their connections; then try again";
+    let hint = "read the pending responses or close their connections, then try again";
     ApiError::new(ErrorCode::Busy, message).hint(hint)
 }
 

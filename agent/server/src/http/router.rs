@@ -129,6 +129,6 @@ async fn no_such_path(uri: Uri) -> Response {
 async fn no_such_method(request: Request) -> Response {
     let path: String = request.uri().path().chars().take(PATH_CHARS_TOLD).collect();
     let message = format!("{} cannot be used on {path}", request.method());
-    let hint = "GET looks, POST does, PATCH changes, DELETE takes away";
+    let hint = "GET reads, POST acts, PATCH changes, DELETE removes";
     refused(&ApiError::new(ErrorCode::MethodNotAllowed, message).hint(hint))
 }

@@ -54,11 +54,11 @@ impl Streams {
         };
         places.take(holder, 1).map_err(|taken| {
             let message = match taken.held {
-                0 => "all places for streams are taken".to_owned(),
+                0 => "the agent has reached its limit of open streams".to_owned(),
                 held => format!("you follow {held} streams of the agent, and may follow no more now"),
             };
-            let hint = "end some of them (`settings watch`, `events --follow`), or try again: places \
-                        are shared out among those who follow";
+            let hint = "end some of them (`settings watch`, `events --follow`), or try again: the limit \
+                 is shared among all clients";
             ApiError::new(ErrorCode::Busy, message).hint(hint)
         })
     }

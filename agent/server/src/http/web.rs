@@ -97,7 +97,7 @@ pub async fn serve_web(web: Web, router: Router, shutdown: CancellationToken) {
         let (stream, remote) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                debug!(%error, "a connection could not be taken in");
+                debug!(%error, "failed to accept a connection");
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -143,7 +143,7 @@ async fn serve_one(
     let begun = Instant::now();
     let mut first = [0];
     let peeked = timeout(HANDSHAKE_MAX, stream.peek(&mut first)).await;
-    match peeked.map_err(|_| "nothing came".to_owned())?.map_err(|error| error.to_string())? {
+    match peeked.map_err(|_| "the client sent nothing".to_owned())?.map_err(|error| error.to_string())? {
         0 => return Ok(()),
         _ if first[0] != TLS_HANDSHAKE => return redirect(stream).await,
         _ => {}
@@ -152,7 +152,7 @@ async fn serve_one(
     let handshake =
         TlsAcceptor::from(current.config.clone()).accept(Patient::new(stream, STALL_MAX));
     let left = HANDSHAKE_MAX.saturating_sub(begun.elapsed());
-    let stream = timeout(left, handshake).await.map_err(|_| "the handshake was slow".to_owned())?;
+    let stream = timeout(left, handshake).await.map_err(|_| "the TLS handshake timed out".to_owned())?;
     let stream = stream.map_err(|error| error.to_string())?;
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
 
@@ -216,7 +216,7 @@ async fn serve_one(
 
 fn too_many(taken: Taken) -> Response {
     let message = match taken.held {
-        0 => "as many requests are under way as the agent takes".to_owned(),
+        0 => "the agent has reached its limit of concurrent requests".to_owned(),
         held => {
             format!("{held} requests from your network are under way, and no more are taken now")
         }
@@ -230,7 +230,7 @@ async fn redirect(stream: TcpStream) -> Result<(), String> {
         Ok::<Response, Infallible>(elsewhere(&request))
     });
     let answering = http1().keep_alive(false).serve_connection(TokioIo::new(stream), answer);
-    let ended = timeout(HANDSHAKE_MAX, answering).await.map_err(|_| "it was slow".to_owned())?;
+    let ended = timeout(HANDSHAKE_MAX, answering).await.map_err(|_| "the redirect to HTTPS timed out".to_owned())?;
     ended.map_err(|error| error.to_string())
 }
 

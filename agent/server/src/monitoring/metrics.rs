@@ -68,10 +68,10 @@ const fn counter(
 
 /// All metrics, in output order.
 pub const METRICS: &[Metric] = &[
-    gauge("peerage_build_info", Some("version"), "Always 1; the label tells the version.", |f| {
+    gauge("peerage_build_info", Some("version"), "Always 1; the label is the version.", |f| {
         vec![labelled(&f.status.version, 1)]
     }),
-    gauge("peerage_uptime_seconds", None, "For how long the agent has been running.", |f| {
+    gauge("peerage_uptime_seconds", None, "Time since the agent started.", |f| {
         one(f.status.uptime_s)
     }),
     gauge(
@@ -95,7 +95,7 @@ pub const METRICS: &[Metric] = &[
         let count = |state| f.guests.guests.iter().filter(|guest| guest.state == state).count();
         State::ALL.map(|state| labelled(state.word(), count(state))).into()
     }),
-    gauge("peerage_engines", Some("health"), "The engines of this node by how they answer.", |f| {
+    gauge("peerage_engines", Some("health"), "The engines of this node by their health.", |f| {
         let count = |health| f.guests.sources.iter().filter(|it| it.health == health).count();
         Health::ALL.map(|health| labelled(health.word(), count(health))).into()
     }),
@@ -112,7 +112,7 @@ pub const METRICS: &[Metric] = &[
     gauge(
         "peerage_member_round_trip_seconds",
         Some("member"),
-        "The round trip to each member that answers.",
+        "Round-trip time to each member that responds.",
         |f| {
             let timed = |m: &Member| Some(labelled(&m.name, m.rtt_ms? / 1e3));
             f.members.iter().filter_map(timed).collect()
@@ -121,13 +121,13 @@ pub const METRICS: &[Metric] = &[
     gauge(
         "peerage_members_in_sync",
         None,
-        "Members that hold the settings that this node holds.",
+        "Members whose settings are in sync with this node.",
         |f| one(count(f, |m| !m.state.is_gone() && is_in_sync(m, f))),
     ),
     gauge(
         "peerage_members_lagging",
         None,
-        "Members of which this node does not know that they hold the same settings.",
+        "Members whose settings are not known to be in sync with this node.",
         |f| one(count(f, |m| !m.state.is_gone() && !is_in_sync(m, f))),
     ),
     gauge("peerage_settings_documents", None, "Documents in the settings.", |f| {
@@ -136,13 +136,14 @@ pub const METRICS: &[Metric] = &[
     counter("peerage_settings_changes_total", "Changes of settings, written on any node.", |f| {
         one(f.changes)
     }),
-    gauge("peerage_settings_conflicts", None, "Conflicts that nobody has settled yet.", |f| {
+    gauge("peerage_settings_conflicts", None, "Unresolved conflicts in the settings.", |f| {
         one(f.status.settings.conflicts)
     }),
     gauge(
         "peerage_mirror_documents",
         Some("files"),
-        "Documents by whether their files on this host say what is set; absent where the mirror is off.",
+        "Documents by whether their mirrored files on this host are up to date; absent if the \
+         mirror is off.",
         |f| {
             let counts = f.mirror.iter();
             counts
@@ -155,7 +156,8 @@ pub const METRICS: &[Metric] = &[
     gauge(
         "peerage_consumers",
         Some("state"),
-        "Hooks, templates, storages and other consumers of this host by whether they have taken what is set.",
+        "Hooks, templates, storages and other consumers on this host by whether they have applied \
+         the settings.",
         |f| {
             let counts = f.consumers;
             vec![
@@ -168,7 +170,7 @@ pub const METRICS: &[Metric] = &[
     gauge(
         "peerage_notifications_waiting",
         None,
-        "Notifications that this node has seen and their targets have not got yet.",
+        "Notifications that are queued on this node for delivery.",
         |f| one(f.notifications.waiting),
     ),
     counter("peerage_notifications_sent_total", "Notifications that this node has sent.", |f| {
@@ -176,13 +178,13 @@ pub const METRICS: &[Metric] = &[
     }),
     counter(
         "peerage_notifications_given_up_total",
-        "Notifications that this node gave up, since they were too many or too old.",
+        "Notifications that this node dropped because there were too many or they were too old.",
         |f| one(f.notifications.given_up),
     ),
     gauge(
         "peerage_settings_bytes",
         Some("part"),
-        "What this node keeps of the settings, by use.",
+        "Size of the settings stored on this node, by part.",
         |f| {
             let room = &f.status.settings.room;
             vec![
@@ -202,36 +204,36 @@ pub const METRICS: &[Metric] = &[
     gauge(
         "peerage_settings_writers",
         None,
-        "Starts of agents that wrote something and are still told apart.",
+        "Agent runs that wrote settings and still have an entry in the version vector.",
         |f| one(f.status.settings.room.writers),
     ),
     counter(
         "peerage_settings_agreements_total",
-        "How often the members have agreed on what can be forgotten for good.",
+        "Completed garbage-collection rounds.",
         |f| one(f.status.settings.room.agreements),
     ),
-    gauge("peerage_journal_bytes", None, "The journal on this node's disk.", |f| {
+    gauge("peerage_journal_bytes", None, "Size of the journal on this node's disk.", |f| {
         one(f.status.settings.room.journal_bytes)
     }),
     counter("peerage_mesh_received_bytes_total", "Bytes received from members.", |f| {
         one(f.mesh.bytes_in)
     }),
     counter("peerage_mesh_sent_bytes_total", "Bytes sent to members.", |f| one(f.mesh.bytes_out)),
-    gauge("peerage_mesh_peers", None, "Members with which there is a connection now.", |f| {
+    gauge("peerage_mesh_peers", None, "Members that are currently connected.", |f| {
         one(f.peers)
     }),
     counter("peerage_mesh_connections_total", "Connections made with members.", |f| {
         one(f.mesh.connections)
     }),
-    counter("peerage_mesh_handshakes_total", "Handshakes that others began with this node.", |f| {
+    counter("peerage_mesh_handshakes_total", "Incoming handshakes.", |f| {
         one(f.mesh.handshakes_in)
     }),
-    counter("peerage_mesh_dials_total", "Connections that this node tried to make.", |f| {
+    counter("peerage_mesh_dials_total", "Outgoing connection attempts.", |f| {
         one(f.mesh.dials)
     }),
     counter(
         "peerage_mesh_dial_failures_total",
-        "Connections that this node tried to make in vain.",
+        "Outgoing connection attempts that failed.",
         |f| one(f.mesh.dials_failed),
     ),
     gauge(
@@ -243,7 +245,7 @@ pub const METRICS: &[Metric] = &[
     gauge(
         "peerage_notices",
         Some("kind"),
-        "1 for each state of this node that needs a person.",
+        "1 for each kind of notice on this node that needs attention.",
         |f| {
             let stands =
                 |kind: &str| f.status.notices.iter().any(|n| n.kind.as_deref() == Some(kind));
@@ -254,7 +256,8 @@ pub const METRICS: &[Metric] = &[
     gauge(
         "peerage_certificate_expiry_seconds",
         Some("name"),
-        "When each certificate of this node ends, in seconds since 1970; without a name, that of its pages.",
+        "Expiry of each certificate of this node, in Unix seconds; the one without a name is that \
+         of the web UI.",
         |f| {
             let named = f.certificates.iter().map(|(name, ms)| (name.as_str(), *ms));
             let all = f.certificate_expires_ms.map(|ms| ("", ms)).into_iter().chain(named);

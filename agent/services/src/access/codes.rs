@@ -30,7 +30,7 @@ pub(super) async fn take(node: &Node, account: &Account, code: &str) -> Result<S
         return Err(WRONG);
     };
     if code.is_empty() {
-        return Err(Untaken::Wrong("no code was shown"));
+        return Err(Untaken::Wrong("no code was given"));
     }
     let Some(sealed) = codes.key.clone() else {
         return Err(Untaken::Wrong(

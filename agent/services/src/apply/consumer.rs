@@ -276,5 +276,5 @@ impl Consumer {
 }
 
 fn unfit(error: serde_json::Error) -> Arc<str> {
-    format!("its document does not fit: {error}").into()
+    format!("its document is invalid: {error}").into()
 }

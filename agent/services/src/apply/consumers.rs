@@ -248,8 +248,8 @@ fn trouble(failing: &BTreeSet<String>) -> Option<(String, String)> {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
-    let message = format!("what is set does not reach all programs: {named}{more} failed");
-    Some((message, format!("`peerage settings status {first}` tells why; the agent tries again")))
+    let message = format!("some settings are not applied: {named}{more} failed");
+    Some((message, format!("`peerage settings status {first}` shows why; the agent tries again")))
 }
 
 /// Marks as refused the consumers that conflict with another or exceed the limit.

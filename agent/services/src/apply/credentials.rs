@@ -182,7 +182,7 @@ impl Asked {
     /// Returns the secret and the stamp of its document, or the reason why the unit cannot have it
     /// now.
     async fn look_up(&self, node: &Node) -> Result<(String, Stamp), String> {
-        let membership = node.membership().ok_or("this node is in no Data Center")?;
+        let membership = node.membership().ok_or("this node is not in a cluster")?;
         let path = Path::setting(&self.path()).map_err(|error| error.to_string())?;
         let (roster, me, unit) = (membership.roster(), membership.me, self.unit.clone());
         let look = move |replica: &Replica| {

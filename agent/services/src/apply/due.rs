@@ -80,6 +80,6 @@ pub(super) async fn opened<T: DeserializeOwned>(
 ) -> Result<T, String> {
     let (roster, at) = (membership.roster(), path.clone());
     let sheet = read(membership, move |replica| Sheet::of(replica, &at, &roster, true)).await;
-    let sheet = sheet.ok_or("the agent stops")??.ok_or("there is no such document")?;
+    let sheet = sheet.ok_or("the agent is stopping")??.ok_or("there is no such document")?;
     typed(path.as_str(), sheet.whole.unwrap_or(sheet.open))
 }

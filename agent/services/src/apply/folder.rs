@@ -68,7 +68,7 @@ impl Folder {
         let found = fs::symlink_metadata(root)?;
         let refused = |why: &str| io::Error::other(format!("{} {why}", root.display()));
         if !found.is_dir() {
-            return Err(refused("is no folder"));
+            return Err(refused("is not a directory"));
         }
         if found.uid() != rustix::process::geteuid().as_raw() || found.mode() & 0o022 != 0 {
             return Err(refused("belongs to another user, or others may write in it"));
@@ -76,12 +76,12 @@ impl Folder {
         for folder in root.ancestors().skip(1) {
             let mode = fs::metadata(folder)?.mode();
             if mode & 0o022 != 0 && mode & 0o1000 == 0 {
-                return Err(refused("lies in a folder in which others may write"));
+                return Err(refused("is inside a directory that other users can write to"));
             }
         }
         if !root.join(MARK).exists() {
             if fs::read_dir(root)?.next().is_some() {
-                return Err(refused("holds other files: the mirror needs a folder of its own"));
+                return Err(refused("holds other files: the mirror needs a directory of its own"));
             }
             fs::write(root.join(MARK), MARK_TEXT)?;
             fs::set_permissions(root.join(MARK), Permissions::from_mode(0o644))?;

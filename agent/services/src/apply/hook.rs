@@ -109,7 +109,7 @@ impl Hook {
             let heeded = replica.kept_documents("").filter(|(path, _)| hook.heeds(path));
             heeded.map(|(path, _)| path.clone()).collect::<Vec<_>>()
         };
-        let named = read(&ground.membership, named).await.ok_or("the agent stops")?;
+        let named = read(&ground.membership, named).await.ok_or("the agent is stopping")?;
         let (mut there, mut latest) = (There::new(), None);
         for batch in named.chunks(LOOKED_AT) {
             let batch = batch.to_vec();
@@ -123,7 +123,7 @@ impl Hook {
                 tagged.collect::<Vec<_>>()
             };
             for (path, tag, stamp) in
-                read(&ground.membership, look).await.ok_or("the agent stops")?
+                read(&ground.membership, look).await.ok_or("the agent is stopping")?
             {
                 latest = latest.max(stamp);
                 there.extend(tag.map(|tag| (path, (tag, stamp))));

@@ -169,8 +169,8 @@ impl Mirror {
             let done = match timeout(SLOW, &mut catching_up).await {
                 Ok(done) => done,
                 Err(_) => {
-                    let message = "programs wait for what is set: a disk does not answer";
-                    let hint = "look at the disks of the folders that `mirror` and `data_dir` name";
+                    let message = "settings cannot be written for local programs: a disk does not answer";
+                    let hint = "check the disks of the directories that `mirror` and `data_dir` name";
                     node.notices().set(NoticeKind::Mirror, Some(State::new(message, hint)));
                     catching_up.await
                 }
@@ -279,7 +279,7 @@ impl Mirror {
         });
         match done.await {
             Ok(done) => done.map_err(|error: io::Error| error.to_string().into()),
-            Err(_) => Err("the agent stops".into()),
+            Err(_) => Err("the agent is stopping".into()),
         }
     }
 
@@ -290,13 +290,13 @@ impl Mirror {
         let why = standing.failed.values().next().or(standing.unswept.as_ref())?;
         let message = match standing.failed.len() {
             0 => format!(
-                "the folder in which programs find the settings is not as it should be: {why}"
+                "the settings mirror directory is out of date: {why}"
             ),
-            1 => format!("the files of 1 document do not say what is set: {why}"),
-            count => format!("the files of {count} documents do not say what is set: {why}"),
+            1 => format!("the files of 1 document are out of date: {why}"),
+            count => format!("the files of {count} documents are out of date: {why}"),
         };
-        let hint = "programs on this node go on with the last that was good, and the agent tries again; \
-                    `peerage settings status PATH` tells of one document";
+        let hint = "programs on this node keep the last good version, and the agent tries again; `peerage \
+             settings status PATH` shows the status of one document";
         Some(State::new(message, hint))
     }
 

@@ -150,7 +150,7 @@ impl Programs {
     /// # Errors
     /// A message that says why delivery failed.
     pub async fn test(&self, target: &Path, who: &str, at_ms: u64) -> Result<(), String> {
-        let courier = self.courier.borrow().clone().ok_or("this node is in no Data Center")?;
+        let courier = self.courier.borrow().clone().ok_or("this node is not in a cluster")?;
         if target.begins_with(metrics::SECTION) {
             return within(TestTarget::PATIENCE, courier.report(target)).await;
         }

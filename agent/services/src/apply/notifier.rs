@@ -320,7 +320,8 @@ impl Notifier {
         if count > 0 {
             self.shown.send_modify(|shown| shown.counts.given_up += count);
             if let Some(repeated) = self.losses.come(()) {
-                warn!("notifications are given up: they are too many, or too old{repeated}");
+                warn!("notifications were dropped because there were too many or they were too \
+                     old{repeated}");
             }
         }
     }
@@ -372,7 +373,7 @@ impl Notifier {
         }
         self.shown.send_modify(|shown| (shown.uses, shown.counts.waiting) = (uses, all));
         let state = failing.map(|path| {
-            let hint = format!("`peerage settings status {path}` tells why");
+            let hint = format!("`peerage settings status {path}` shows why");
             State::new(format!("notifications do not get through: {path} failed"), hint)
         });
         self.node.notices().set(NoticeKind::Notify, state);

@@ -166,7 +166,7 @@ fn rendered(job: Job) -> Rendered {
         Err(error) if has_secrets => {
             let line = error.line().unwrap_or_default();
             Rendered::Wrong(format!(
-                "{} in line {line}; it gets secrets, so no more is told",
+                "{} in line {line}; details are hidden because the template uses secrets",
                 error.kind()
             ))
         }

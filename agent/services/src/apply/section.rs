@@ -48,7 +48,7 @@ pub(super) async fn give(
         }
         (latest, fields)
     };
-    let (latest, documents) = read(&ground.membership, look).await.ok_or("the agent stops")?;
+    let (latest, documents) = read(&ground.membership, look).await.ok_or("the agent is stopping")?;
     let last: Option<String> = ground.records.of(me).await;
     if documents.get(followed.section()).is_some_and(BTreeMap::is_empty) {
         let unfit = "its document does not fit its section, so the host stays as it is";

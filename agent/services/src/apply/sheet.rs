@@ -47,7 +47,7 @@ impl Sheet {
         }
         if !by_own_schema(replica, path, document).is_empty() {
             return Err(
-                "it does not fit the schema above it: `peerage settings get` tells why".into()
+                "it does not fit the schema above it: `peerage settings get` shows why".into()
             );
         }
         let mut open = whole.clone();
@@ -59,7 +59,8 @@ impl Sheet {
         for (name, value) in whole.iter_mut().filter(|(_, value)| is_sealed(value)) {
             let field = Field::named(name).map_err(|error| error.to_string())?;
             *value = replica.open(path, &field, value).map_err(|_| {
-                "this node cannot open a secret of it yet: a member brings the key".to_owned()
+                "this node cannot decrypt one of its secrets yet: it is waiting for the key from \
+                 another member".to_owned()
             })?;
         }
         Ok(Some(Self { stamp, open, whole: Some(whole) }))

@@ -94,7 +94,7 @@ pub(super) async fn sweep(ground: &Ground) -> Result<Standing, String> {
         let storages = described(replica, &roster, &me).take(STORAGES_MAX + 1);
         storages.map(|(path, one)| (id_of(&path), folder(one))).collect::<BTreeMap<_, _>>()
     };
-    let but = read(&ground.membership, look).await.ok_or("the agent stops")?;
+    let but = read(&ground.membership, look).await.ok_or("the agent is stopping")?;
     if but.len() > STORAGES_MAX {
         return Err(format!("a node sets up only the first {STORAGES_MAX} storages"));
     }

@@ -106,7 +106,7 @@ impl Template {
             path: said.file.clone(),
             text,
             mode: u32::from_str_radix(mode, 8)
-                .map_err(|_| format!("{mode} is no mode of a file"))?,
+                .map_err(|_| format!("{mode} is not a valid file mode"))?,
             owner: said.owner.clone(),
             group: said.group.clone(),
             has_secrets,
@@ -204,7 +204,7 @@ impl Template {
             }
             named
         };
-        let named = read(&ground.membership, named).await.ok_or("the agent stops")?;
+        let named = read(&ground.membership, named).await.ok_or("the agent is stopping")?;
         let (mut documents, mut latest, mut bytes) = (Documents::new(), None, 0);
         for batch in Vec::from_iter(named).chunks(BATCH_MAX) {
             let (batch, roster) = (batch.to_vec(), ground.membership.roster());
@@ -224,7 +224,7 @@ impl Template {
                 };
                 Ok::<_, String>(Some(batch.iter().map(look).collect::<Vec<_>>()))
             };
-            let sheets = read(&ground.membership, look).await.ok_or("the agent stops")??;
+            let sheets = read(&ground.membership, look).await.ok_or("the agent is stopping")??;
             let Some(sheets) = sheets else {
                 // Wait to be replaced by the consumer of the new version, so that no failure is
                 // reported.

@@ -81,7 +81,7 @@ impl Office {
         if self.account(name)?.is_unsettled()
             && let Some((_, words)) = self.fleet().pause_of(name, Errand::Account)
         {
-            return Err(format!("the CA is left alone for now: {words}").into());
+            return Err(format!("requests to the CA are paused: {words}").into());
         }
         let settled = self.finish(name).await;
         if let Err(error) = &settled {

@@ -72,7 +72,7 @@ pub(super) fn sign(
 ) -> Result<String, String> {
     let root = authority.next_certificate.as_ref().unwrap_or(&authority.certificate);
     if x509::leaf(&x509::certificates(root)?[0])?.until_ms < now_ms + seconds * 1000 {
-        return Err("the root of the Data Center's CA ends soon: run `peerage ca rotate`".into());
+        return Err("the root of the internal CA expires soon: run `peerage ca rotate`".into());
     }
     // Some clients check a common name that looks like a host name against the name constraints.
     let subject = format!("peerage {:.50}", names.first().map_or("", String::as_str));
@@ -86,7 +86,7 @@ pub(super) fn sign(
 
 fn issuer(root: &str, key: &str) -> Result<Issuer<'static, KeyPair>, String> {
     x509::Chain::checked(root, key).map_err(|why| {
-        format!("the Data Center's CA is damaged ({why}): see `peerage settings history ca`")
+        format!("the internal CA is damaged ({why}): see `peerage settings history ca`")
     })?;
     Issuer::from_ca_cert_pem(root, KeyPair::from_pem(key).map_err(unmade)?).map_err(unmade)
 }

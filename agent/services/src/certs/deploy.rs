@@ -71,7 +71,7 @@ impl Office {
             if issued.source == Source::Imported {
                 self.check_approval(case, &issued.key.id).await?;
             }
-            let mode = u32::from_str_radix(&mode, 8).map_err(|_| format!("{mode} is no mode"))?;
+            let mode = u32::from_str_radix(&mode, 8).map_err(|_| format!("{mode} is not a valid file mode"))?;
             let serial = leaf.serial.clone();
             let files = CertFiles { folder, serial, key, chain, mode, owner, group, adopt };
             is_new |= self.hands.ask(&Request::Deploy(files)).await?;

@@ -119,7 +119,8 @@ impl Office {
             };
             if !may_come || !matches!(timeout_at(deadline, views.changed()).await, Ok(Ok(()))) {
                 return Err(format!(
-                    "this node cannot open the {field} of {path}: `peerage settings get {path} --reveal` tells why"
+                    "this node cannot open the {field} of {path}: `peerage settings get {path} \
+                     --reveal` shows why"
                 ));
             }
         }

@@ -128,7 +128,7 @@ impl Attempt<'_> {
         }
         // Such a certificate would be renewed in an endless loop.
         if chain.leaf.at_ms(900) < self.office.now_ms() {
-            return Err("the new certificate is at its end: check this node's clock"
+            return Err("the new certificate is about to expire: check this node's clock"
                 .to_owned()
                 .into());
         }
@@ -230,7 +230,7 @@ impl Attempt<'_> {
         Ok(match &order.error {
             _ if !reasons.is_empty() => reasons.join("; "),
             Some(problem) => format!("the CA gave the order up: {problem}"),
-            None => "the CA gave the order up, and tells no reason".to_owned(),
+            None => "the CA gave the order up without a reason".to_owned(),
         })
     }
 

@@ -195,7 +195,7 @@ impl Schedule {
                     format!("the certificate {name} is issued, not deployed")
                 }
                 Job::Duty(slot) | Job::Order(slot) => format!("the certificate {}", slot.name),
-                Job::Pages => "the certificate of the pages".to_owned(),
+                Job::Pages => "the certificate of the web UI".to_owned(),
                 _ => return None,
             };
             Some(((subject, CertState::Failing), why.clone()))
@@ -213,7 +213,7 @@ impl Schedule {
         let state = all.iter().min_by_key(|((_, state), _)| *state).map(|((subject, _), why)| {
             let more = (all.len() > 1).then(|| format!(" (and {} more)", all.len() - 1));
             let hint =
-                "`peerage cert list` tells more, and `peerage cert order NAME` tries again now";
+                "`peerage cert list` shows more, and `peerage cert order NAME` tries again now";
             State::new(format!("{subject}: {why}{}", more.unwrap_or_default()), hint)
         });
         notices.set(NoticeKind::Certificates, state);

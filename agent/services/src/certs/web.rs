@@ -83,7 +83,7 @@ pub enum CertificateError {
     #[error("the certificate cannot be used: {0}")]
     Unfit(#[from] rustls::Error),
     /// The certificate could not be generated.
-    #[error("no certificate can be made: {0}")]
+    #[error("the certificate cannot be generated: {0}")]
     Unmade(#[from] rcgen::Error),
     /// The new certificate could not be stored.
     #[error(transparent)]
@@ -239,7 +239,7 @@ impl WebCertificate {
         info!(
             fingerprint = current.fingerprint,
             until = rfc3339(current.expires_ms),
-            "the certificate of this node's pages"
+            "the certificate of this node's web UI"
         );
         (state.current, state.made_of) = (Some(current.clone()), made_of);
         Ok(current)

@@ -220,7 +220,7 @@ pub(super) fn ancestry(name: &Name) -> Vec<Name> {
 
 pub(super) fn parse_name(text: &str) -> Result<Name, String> {
     let mut name =
-        Name::from_ascii(text).map_err(|error| format!("{text} is no DNS name: {error}"))?;
+        Name::from_ascii(text).map_err(|error| format!("{text} is not a valid DNS name: {error}"))?;
     name.set_fqdn(true);
     Ok(name)
 }

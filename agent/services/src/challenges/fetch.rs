@@ -60,7 +60,7 @@ pub(super) async fn fetch(
     let is_public = address.port() == HTTP_PORT;
     let port = if is_public { String::new() } else { format!(":{}", address.port()) };
     let url = format!("http://{}{port}{WELL_KNOWN}{token}", bracketed(name));
-    let mut url: Uri = url.parse().map_err(|_| format!("{name} is no host name"))?;
+    let mut url: Uri = url.parse().map_err(|_| format!("{name} is not a valid host name"))?;
     let stream = match TcpStream::connect(address).await {
         Err(error) if lacks_route(address, &error) => return Err(Fault::NoRoute),
         stream => stream.map_err(|error| {

@@ -180,7 +180,7 @@ impl Leases {
         let socket = match place {
             Place::Webroot(_) => return Ok(None),
             Place::Standalone => TcpListener::from_std(in_time(self.hands.listen()).await?)
-                .map_err(|error| format!("the socket from the hands is unusable: {error}"))?,
+                .map_err(|error| format!("the socket from the helper is unusable: {error}"))?,
             Place::Proxy(address) => TcpListener::bind(address).await.map_err(|error| {
                 format!("it cannot listen on {address}: {error}; change `listen` of the plugin")
             })?,
@@ -234,6 +234,6 @@ impl Table {
 }
 
 async fn in_time<T>(asking: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    let silent = "its hands do not answer: see `systemctl status peerage-hands`";
+    let silent = "its privileged helper does not answer: see `systemctl status peerage-hands`";
     timeout(HANDS_TIMEOUT, asking).await.map_err(|_| silent)?
 }

@@ -151,7 +151,7 @@ impl Proof {
         if is_granted {
             return Ok(());
         }
-        let why = self.refusals().await.unwrap_or_else(|| "none of its `nodes` is alive".into());
+        let why = self.refusals().await.unwrap_or_else(|| "none of its `nodes` is online".into());
         Err(format!("no node can answer http-01 with the plugin {}: {why}", self.claim.plugin))
     }
 

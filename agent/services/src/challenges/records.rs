@@ -167,7 +167,8 @@ async fn secret<T: DeserializeOwned>(
         let opened = membership.replica.read(move |replica| replica.open(&path, &field, &value));
         value = opened.await.map_err(|error| error.to_string())?.map_err(|_| {
             format!(
-                "this node cannot open `{name}` of the plugin {plugin} yet: a member brings the key"
+                "this node cannot decrypt `{name}` of the plugin {plugin} yet: it is waiting for \
+                 the key from another member"
             )
         })?;
     }

@@ -330,6 +330,6 @@ fn notice(inventory: &Inventory) -> Option<State> {
     let faults: Vec<String> =
         faults.map(|it| format!("{} ({}): {}", it.source, it.health.word(), it.why)).collect();
     let hint =
-        "look at the engine's own journal; until it answers, its guests are shown as they were";
+        "check the engine's own journal; until it answers, its guests are shown as last known";
     (!faults.is_empty()).then(|| State::new(faults.join("; "), hint))
 }

@@ -260,8 +260,8 @@ async fn write(drain: &Drain, edit: (Path, Edit)) -> Result<(), ApiError> {
         .replica
         .transact(drain.actor.clone(), false, |_, _| Ok::<_, Infallible>(((), vec![edit])));
     written.await.map(drop).map_err(|Untransacted::Failed(why)| {
-        ApiError::new(ErrorCode::Failed, format!("the maintenance cannot be noted: {why}"))
-            .hint("`peerage status` tells what is wrong with this node")
+        ApiError::new(ErrorCode::Failed, format!("the maintenance state cannot be recorded: {why}"))
+            .hint("`peerage status` shows what is wrong with this node")
     })
 }
 

@@ -79,7 +79,7 @@ impl History {
                     format!("was {}, and is {}", was.state, guest.state_in_words())
                 }
                 Some(was) if was.pid.is_some() && guest.pid.is_some() && was.pid != guest.pid => {
-                    "has started anew".to_owned()
+                    "has restarted".to_owned()
                 }
                 None if was_listed => format!("is new, and {}", guest.state),
                 _ => continue,

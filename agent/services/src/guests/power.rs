@@ -231,7 +231,7 @@ impl Power {
                     ErrorCode::Failed,
                     format!("{engine} has not answered within {given}"),
                 )
-                .hint("it may still do it: `peerage guest show` tells the state")
+                .hint("it may still do it: `peerage guest show` shows the state")
             },
         )??;
         if taken == Taken::NoUnit {
@@ -250,7 +250,7 @@ impl Power {
         if taken == Taken::Untold {
             return Ok((
                 true,
-                format!("it was asked to reboot; {engine} does not tell whether it does"),
+                format!("it was asked to reboot; {engine} does not report whether it does"),
             ));
         }
         let is_seen = |own: &Own| action.is_seen(before, own.inventory.guest(&wish.guest));
@@ -283,7 +283,7 @@ impl Power {
             let message =
                 format!("{engine} says that the {action} is done, but still lists it as running");
             return Err(ApiError::new(ErrorCode::Failed, message)
-                .hint("`peerage guest show` tells the state"));
+                .hint("`peerage guest show` shows the state"));
         }
         Ok((true, action.outcome(taken, before, now)))
     }
@@ -323,9 +323,9 @@ impl Power {
             .any(|(guest, operation, _)| *guest == wish.guest && *operation == wish.operation)
         {
             let message =
-                "this operation was begun before the agent started anew, and is not repeated";
+                "this operation was begun before the agent restarted, and is not repeated";
             return Err(ApiError::new(ErrorCode::Failed, message)
-                .hint("`peerage guest show` tells what has become of it"));
+                .hint("`peerage guest show` shows what has become of it"));
         }
         all.push((wish.guest.clone(), wish.operation.clone(), now_ms));
         self.shelf.write(BEGUN, all.split_off(all.len().saturating_sub(REMEMBERED_MAX))).await;

@@ -49,7 +49,7 @@ async fn ask(site: &Site, hands: &Hands, reports: &mpsc::Sender<Report>) -> Opti
                     refusals = 0;
                 } else {
                     let why =
-                        "peerage hands, which asks it for the agent, has ended without a list"
+                        "peerage helper, which queries it for the agent, has exited without a list"
                             .to_owned();
                     reports.send(Report::Trouble { health: Health::Failed, why }).await.ok()?;
                 }

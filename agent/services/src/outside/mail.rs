@@ -35,7 +35,7 @@ const READ_BYTES_MAX: u64 = 256 * 1024;
 /// A sender or recipient address is invalid.
 pub fn compose(mail: &Mail, letters: &[Letter]) -> Result<Message, String> {
     let address = |text: &str| {
-        text.parse().map_err(|error| format!("{text} is no address for mail: {error}"))
+        text.parse().map_err(|error| format!("{text} is not a valid mail address: {error}"))
     };
     let from = mail.from_address.clone().unwrap_or_else(|| format!("peerage@{}", host_name()));
     let from = Mailbox::new(Some(mail.author.clone()), address(&from)?);

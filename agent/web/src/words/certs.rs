@@ -10,25 +10,25 @@ texts! {
         cert: "Certificate", "憑證";
         accounts: "Accounts", "帳戶";
         plugins: "Plugins", "外掛";
-        ca: "Own CA", "自有憑證機構";
+        ca: "Internal CA", "自有憑證機構";
         set_once:
-            "Accounts and plugins are set once, and every node orders with them",
+            "Accounts and plugins are configured once and used by every node",
             "帳戶與外掛只需設定一次，每個節點都能用來申請";
         name: "Name", "名稱";
-        name_help: "What peerage calls it.", "在 peerage 中使用的名稱。";
+        name_help: "The name used within peerage.", "在 peerage 中使用的名稱。";
         names: "Names", "網域與位址";
         state: "State", "狀態";
         node: "Node", "節點";
         kind: "Type", "類型";
-        ends: "Ends", "到期";
-        next_order: "Next order", "下次申請";
+        ends: "Expires", "到期";
+        next_order: "Next renewal", "下次申請";
         served_by: "Served by", "部署節點";
         issuer: "Issuer", "簽發者";
         serial: "Serial number", "序號";
         files: "Files", "檔案";
         failures: "Failures", "失敗次數";
         imported: "imported", "已匯入";
-        window: "in the CA's window", "依憑證機構建議的時段";
+        window: "in the CA's renewal window", "依憑證機構建議的時段";
         of_nodes(usize, usize):
             |done, all| format!("{done} of {all} nodes"),
             |done, all| format!("{all} 個節點中的 {done} 個");
@@ -44,42 +44,43 @@ texts! {
         deployed: "deployed", "已部署";
         valid: "valid", "有效";
         disabled: "disabled", "已停用";
-        ends_soon: "about to end", "將到期";
+        ends_soon: "about to expire", "將到期";
         not_issued: "not issued yet", "尚未簽發";
         cert_is(&str, &str):
             |name, state| format!("The certificate {name} is {state}"),
             |name, state| format!("憑證 {name} {state}");
         no_certs: "There are no certificates yet", "尚無憑證";
         no_certs_how:
-            "Nodes get them with an account and a plugin, or from your own CA. `peerage cert import` takes over those of certbot, acme.sh and Proxmox VE.",
+            "Nodes obtain them with an ACME account and a plugin, or from the internal CA. \
+             `peerage cert import` imports them from certbot, acme.sh and Proxmox VE.",
             "節點可透過帳戶與外掛申請，或由自有憑證機構簽發。`peerage cert import` 可接手 certbot、acme.sh 與 Proxmox VE 的憑證。";
         filter: "Filter the certificates", "篩選憑證";
-        none_fits: "No certificate fits the filter", "沒有符合篩選條件的憑證";
+        none_fits: "No certificate matches the filter", "沒有符合篩選條件的憑證";
         previous: "Previous page", "上一頁";
         next: "Next page", "下一頁";
 
         steps: "Steps", "步驟";
         done: "done", "已完成";
         not_yet: "not yet", "尚未開始";
-        step_key: "Make the key", "產生金鑰";
+        step_key: "Generate the key", "產生金鑰";
         step_queued: "Queue the order", "排入申請佇列";
-        step_permitted: "Keep to the CA's limits", "確認速率限制";
-        step_ordered: "Open the order at the CA", "向憑證機構提出申請";
+        step_permitted: "Check the CA's rate limits", "確認速率限制";
+        step_ordered: "Create the order at the CA", "向憑證機構提出申請";
         step_challenged: "Fetch the challenges", "取得驗證挑戰";
-        step_checked: "Publish them, and look from several nodes", "發布挑戰，並由多個節點預檢";
+        step_checked: "Publish them, and check from several nodes", "發布挑戰，並由多個節點預檢";
         step_validated: "Have the CA validate the names", "由憑證機構驗證名稱";
         step_issued: "Get the certificate", "取得憑證";
         step_deployed: "Deploy it", "部署憑證";
-        orders(&str): |node| format!("{node} orders"), |node| format!("由 {node} 申請");
+        orders(&str): |node| format!("ordered by {node}"), |node| format!("由 {node} 申請");
         own_key:
             "Each node has its own certificate, and its key never leaves it.",
             "每個節點各有一張憑證，金鑰不會離開該節點。";
         taken_over:
-            "If the ordering node dies, another goes on at the same step.",
+            "If the ordering node fails, another node continues at the same step.",
             "申請中的節點若離線，其他節點會從同一步驟接手。";
         pre_flight: "Pre-flight", "預檢";
-        seen_from: "Seen from", "觀測節點";
-        looked_at: "Looked at", "檢查對象";
+        seen_from: "Checked from", "觀測節點";
+        looked_at: "Target", "檢查對象";
         passes: "passes", "通過";
         fails: "fails", "未通過";
 
@@ -89,37 +90,38 @@ texts! {
         remove: "Remove…", "移除…";
         remove_named(&str): |name| format!("Remove {name}"), |name| format!("移除 {name}");
         remove_means:
-            "It is not renewed any more. Its files stay, and it is not revoked.",
+            "The certificate is no longer renewed. Its files are kept, and it is not revoked.",
             "此憑證將不再更新。檔案會保留，憑證不會被撤銷。";
         revoke: "Revoke…", "撤銷…";
         revoke_named(&str): |name| format!("Revoke {name}"), |name| format!("撤銷 {name}");
         revoke_means:
-            "The CA revokes it for good. Unless it is disabled, a new one with a new key is ordered, which counts against the limits.",
+            "The CA revokes the certificate permanently. Unless it is disabled, a new one with a \
+             new key is ordered, which counts against the rate limits.",
             "憑證機構將永久撤銷此憑證。除非已停用，否則會以新金鑰重新申請，並計入速率限制。";
         all_nodes: "All its nodes", "所有相關節點";
         reason: "Reason", "原因";
-        unspecified: "None is given", "未指定";
-        key_compromise: "Somebody else has its key", "金鑰外洩";
-        superseded: "Another certificate replaces it", "已由其他憑證取代";
-        cessation: "Its names are not ours any more", "不再使用這些名稱";
+        unspecified: "Unspecified", "未指定";
+        key_compromise: "Key compromise", "金鑰外洩";
+        superseded: "Superseded", "已由其他憑證取代";
+        cessation: "Cessation of operation", "不再使用這些名稱";
 
         add_cert: "Add a certificate", "新增憑證";
         first: "A certificate of this type needs another step first.", "此類型的憑證需要先完成另一個步驟。";
-        more_fields: "More fields", "更多欄位";
-        see_plan: "See the plan", "檢視計畫";
+        more_fields: "Advanced", "更多欄位";
+        see_plan: "Review", "檢視計畫";
         plan: "Plan", "計畫";
         nothing_sent: "nothing sent yet", "尚未送出";
         to_order(u64, u64):
             |orders, all| format!("Certificates to order: {orders} of {all}"),
             |orders, all| format!("{all} 張憑證中有 {orders} 張待申請");
         at_once: "No wait", "無須等待";
-        cheaper: "A faster way", "更快的做法";
-        limit: "Limit", "速率限制";
-        limit_orders: "Orders of the account", "帳戶的申請次數";
-        limit_domain: "New certificates of the domain", "網域的新憑證";
+        cheaper: "Faster alternative", "更快的做法";
+        limit: "Rate limit", "速率限制";
+        limit_orders: "Orders per account", "帳戶的申請次數";
+        limit_domain: "New certificates per domain", "網域的新憑證";
         limit_set: "Certificates with the same names", "名稱相同的憑證";
         needed: "Needed", "需要";
-        left: "Left", "剩餘";
+        left: "Remaining", "剩餘";
         save: "Save", "儲存";
         save_and_order: "Save and order", "儲存並申請";
 
@@ -127,7 +129,8 @@ texts! {
         new_account: "New account", "新帳戶";
         add_account: "Register an account", "註冊帳戶";
         shares:
-            "All nodes share the account and its authorizations: once one has proved a name, any node can get a certificate for it.",
+            "All nodes share the account and its authorizations: once one has validated a name, \
+             any node can get a certificate for it.",
             "所有節點共用此帳戶及其授權：一個節點驗證名稱後，任何節點都能取得該名稱的憑證。";
         directory: "Directory", "目錄網址";
         directory_help: "The name of a known CA, or the URL of a directory.", "已知憑證機構的名稱，或目錄網址。";
@@ -140,74 +143,78 @@ texts! {
         binding: "External account binding, private CA", "外部帳戶綁定、私有憑證機構";
         eab_kid: "EAB key id", "外部帳戶識別碼";
         eab_key: "EAB key", "外部帳戶金鑰";
-        roots: "Roots of the CA's server, in PEM", "憑證機構伺服器的根憑證（PEM）";
+        roots: "Root certificates of the CA's server (PEM)", "憑證機構伺服器的根憑證（PEM）";
         registering: "registering", "註冊中";
-        rolling_over: "getting a new key", "金鑰輪替中";
+        rolling_over: "key rollover", "金鑰輪替中";
         deactivated: "deactivated", "已停用";
         update: "Save the contact", "儲存聯絡信箱";
         rollover: "Replace the key", "輪替金鑰";
         deactivate: "Deactivate…", "停用…";
         deactivate_named(&str): |name| format!("Deactivate {name}"), |name| format!("停用 {name}");
         deactivate_means:
-            "The CA closes the account for good. Its certificates stay valid, and are not renewed.",
+            "The CA closes the account permanently. Its certificates stay valid, but are not \
+             renewed.",
             "憑證機構將永久關閉此帳戶。其憑證仍然有效，但不再更新。";
-        remove_account_means: "All nodes forget the account. The CA is not told.", "所有節點將移除此帳戶，但不會通知憑證機構。";
+        remove_account_means: "The account is removed from all nodes. The CA is not notified.", "所有節點將移除此帳戶，但不會通知憑證機構。";
 
         no_plugins: "There are no plugins yet", "尚無外掛";
         no_plugins_how:
-            "A plugin proves to a CA that a name is yours, by HTTP or by DNS.",
+            "A plugin proves to a CA that you control a domain, over HTTP or DNS.",
             "外掛透過 HTTP 或 DNS 向憑證機構證明網域所有權。";
         add_plugin: "Add a plugin", "新增外掛";
-        remove_plugin_means: "All nodes forget the plugin with its secrets.", "所有節點將移除此外掛及其機密。";
+        remove_plugin_means: "The plugin and its secrets are removed from all nodes.", "所有節點將移除此外掛及其機密。";
         test: "Test without a CA", "測試（不經憑證機構）";
-        test_with: "A domain to test it with", "用於測試的網域";
+        test_with: "Test domain", "用於測試的網域";
         proves(&str, &str):
-            |name, domain| format!("{name} proves {domain}."),
+            |name, domain| format!("{name} can validate {domain}."),
             |name, domain| format!("{name} 能驗證 {domain}。");
         proves_not(&str, &str):
-            |name, domain| format!("{name} does not prove {domain}."),
+            |name, domain| format!("{name} cannot validate {domain}."),
             |name, domain| format!("{name} 無法驗證 {domain}。");
 
-        no_ca: "The Data Center has no CA of its own yet", "資料中心尚無自有憑證機構";
+        no_ca: "The cluster has no internal CA yet", "資料中心尚無自有憑證機構";
         no_ca_how:
-            "With one, a browser trusts one file and opens the pages of all nodes without a warning. Every member holds its key.",
+            "With an internal CA, a browser that trusts one root certificate opens the web UI of \
+             every node without a warning. Every member holds the CA's key.",
             "建立後，瀏覽器只需信任一個檔案，開啟任何節點的頁面都不會出現警告。每個成員都持有其金鑰。";
-        init: "Make the CA", "建立憑證機構";
-        permit: "Further domains and networks", "其他網域與網路";
+        init: "Create CA", "建立憑證機構";
+        permit: "Additional domains and networks", "其他網域與網路";
         permit_help:
-            "It signs for `internal`, `localhost`, private networks and the present nodes anyway.",
+            "`internal`, `localhost`, private networks and the current nodes are always permitted.",
             "預設已可簽署 `internal`、`localhost`、私有網路與現有節點。";
-        unconstrained: "Let it sign for any name", "允許簽署任何名稱";
+        unconstrained: "Allow any name", "允許簽署任何名稱";
         unconstrained_means:
-            "Each member can then pose as any site to those who trust it.",
+            "Any member can then impersonate any site to clients that trust the CA.",
             "如此一來，每個成員都能向信任者冒充任何網站。";
         root: "Root", "根憑證";
         new_root: "New root", "新根憑證";
-        signs_for: "Signs for", "可簽署";
+        signs_for: "Permitted names", "可簽署";
         any_name: "any name", "任何名稱";
-        behind: "Not yet on", "尚未部署於";
-        download: "Download the root", "下載根憑證";
+        behind: "Not yet deployed on", "尚未部署於";
+        download: "Download root certificate", "下載根憑證";
         download_means:
             "Import it into each browser or system as a trusted authority.",
             "請將其匯入各瀏覽器或系統，設為受信任的憑證機構。";
         rotation: "Rotation", "輪替";
-        rotate: "Make a new root", "建立新根憑證";
+        rotate: "Create new root", "建立新根憑證";
         rotate_means:
-            "A rotation makes a new root with a new key. Until you finish it, clients may trust the old root or the new one.",
+            "A rotation creates a new root with a new key. Until you finish it, clients may trust \
+             either the old root or the new one.",
             "輪替會以新金鑰建立新根憑證。完成之前，用戶端信任新舊任一根憑證皆可。";
         rotating: "The rotation of the CA is not finished", "憑證機構的輪替尚未完成";
         known_to(&str):
-            |nodes| format!("Nodes that are gone know the key of the CA: {nodes}"),
+            |nodes| format!("Former members know the key of the CA: {nodes}"),
             |nodes| format!("已離開的節點仍知道憑證機構的金鑰：{nodes}");
         rotate_how:
-            "Make a new root, give it to all clients, then finish the rotation.",
+            "Create a new root, install it on all clients, then finish the rotation.",
             "請建立新根憑證，交給所有用戶端，再完成輪替。";
-        finish_how: "Give the new root to all clients, then finish the rotation.", "請將新根憑證交給所有用戶端，再完成輪替。";
+        finish_how: "Install the new root on all clients, then finish the rotation.", "請將新根憑證交給所有用戶端，再完成輪替。";
         finish: "Finish the rotation", "完成輪替";
         finish_means:
-            "Clients that trust only the old root then refuse all nodes, this browser too. Afterwards, take the old root out of all clients.",
+            "Clients that trust only the old root, including this browser, will then reject all \
+             nodes. Afterwards, remove the old root from all clients.",
             "只信任舊根憑證的用戶端（包括此瀏覽器）將拒絕所有節點。完成後，請從所有用戶端移除舊根憑證。";
-        force: "Finish though these nodes lack certificates of the new root", "即使下列節點尚無新根憑證簽發的憑證，仍要完成";
+        force: "Finish even though these nodes have no certificate from the new root", "即使下列節點尚無新根憑證簽發的憑證，仍要完成";
         exposed_ca:
             "Run `peerage ca rotate`, and then with `--finish`.",
             "請執行 `peerage ca rotate`，之後再加上 `--finish` 執行。";

@@ -3,18 +3,18 @@
 texts! {
     /// Messages for the event log and the search results.
     Events {
-        fact(&str): |node| format!("events as {node} noticed them"), |node| format!("{node} 觀察到的事件");
+        fact(&str): |node| format!("events observed by {node}"), |node| format!("{node} 觀察到的事件");
         filter: "kind:down node:pve-7 words", "kind:down node:pve-7 文字";
         filter_label: "Filter the events", "篩選事件";
         all: "All", "全部";
-        trouble: "Trouble", "問題";
+        trouble: "Problems", "問題";
         nodes: "Nodes", "節點";
         settings: "Settings", "設定";
-        rights: "Rights", "權限";
-        none: "No event fits", "沒有符合的事件";
+        rights: "Permissions", "權限";
+        none: "No matching events", "沒有符合的事件";
         since: "Events are kept since this agent started, up to a few thousand.", "事件自此代理程式啟動起保留，最多數千筆。";
         older: "Older", "更早";
-        new: "new since you began to read", "則新事件";
+        new: "new since you started reading", "則新事件";
         found(&str): |text| format!("Results for “{text}”"), |text| format!("「{text}」的搜尋結果");
         find_what:
             "Names, ids and addresses of nodes and guests; paths, fields and values of settings.",

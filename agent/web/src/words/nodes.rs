@@ -14,24 +14,25 @@ texts! {
         matching(usize, usize):
             |fit, all| format!("{fit} of {all} match"),
             |fit, all| format!("共 {all} 個，符合 {fit} 個");
-        none_fits: "No node fits", "沒有符合的節點";
-        take_off: "Take the filter off", "取消篩選";
+        none_fits: "No matching nodes", "沒有符合的節點";
+        take_off: "Clear filter", "取消篩選";
         select_all: "Select all that match", "選取所有符合的節點";
         select(&str): |node| format!("Select {node}"), |node| format!("選取 {node}");
         selected: "selected", "個已選取";
         node: "Node", "節點";
         state: "State", "狀態";
-        heard: "Heard", "最近回應";
+        heard: "Last seen", "最近回應";
         path: "Path", "路徑";
-        round_trip: "Round trip", "往返";
+        round_trip: "Latency", "往返";
         version: "Version", "版本";
         uptime: "Uptime", "運作時間";
         load: "Load", "負載";
         addresses: "Addresses", "位址";
-        with_former: "With those that left or were removed", "包含已離開或已移除的節點";
+        with_former: "Include nodes that left or were removed", "包含已離開或已移除的節點";
         remove_selected: "Remove…", "移除…";
         remove_why:
-            "Remove is for nodes that are gone for good. If the host still runs, run `peerage leave` there.",
+            "Remove is for nodes that are permanently gone. If the host is still running, run \
+             `peerage leave` there.",
             "移除只適用於不會再恢復的節點。若主機仍在運作，請在該主機執行 `peerage leave`。";
         rename: "Rename…", "重新命名…";
         remove(&str): |node| format!("Remove {node}"), |node| format!("移除 {node}");
@@ -42,94 +43,105 @@ texts! {
         open_on(&str): |node| format!("Open on {node}"), |node| format!("在 {node} 開啟");
         joined: "joined", "加入於";
         id: "id", "識別碼";
-        vitals: "Vitals", "運作狀況";
-        says_itself(&str): |node| format!("as {node} says, "), |node| format!("{node} 回報，");
+        vitals: "Status", "運作狀況";
+        says_itself(&str): |node| format!("reported by {node}, "), |node| format!("{node} 回報，");
         ago: " ago", "前";
-        processors(u32): |count| format!("of {count} processors"), |count| format!("共 {count} 個處理器");
+        processors(u32): |count| format!("of {count} CPUs"), |count| format!("共 {count} 個處理器");
         of_memory(&str): |size| format!("of {size}"), |size| format!("共 {size}");
         memory: "Memory", "記憶體";
         clock: "Clock", "時鐘";
         ahead(&str): |time| format!("{time} ahead of its peers"), |time| format!("比其他節點快 {time}");
         behind(&str): |time| format!("{time} behind its peers"), |time| format!("比其他節點慢 {time}");
-        clock_fits: "agrees with its peers", "與其他節點一致";
+        clock_fits: "in sync with its peers", "與其他節點一致";
         clock_bounds:
-            "Above 1 s off, peerage warns. Above 60 s, the node writes nothing and admits nobody.",
+            "peerage warns about an offset above 1 s. Above 60 s, the node refuses writes and \
+             admits no new nodes.",
             "時鐘誤差超過 1 秒會警告；超過 60 秒時，節點不寫入，也不接受新節點。";
-        links: "Where it is reached", "連線位址";
+        links: "Addresses", "連線位址";
         address: "Address", "位址";
         set_links: "Set…", "設定…";
-        links_of(&str): |node| format!("Where {node} is reached"), |node| format!("{node} 的連線位址");
+        links_of(&str): |node| format!("Addresses of {node}"), |node| format!("{node} 的連線位址");
         links_help:
-            "One address or DNS name in a line, with `:PORT` or without. `@2` behind it makes it the second choice; without it is the first.",
+            "One address or DNS name per line, optionally with `:PORT`. Append `@2` for second \
+             priority; the default is first priority.",
             "每行一個位址或 DNS 名稱，可加 `:PORT`。後面加 `@2` 表示次要；未加則為首選。";
         links_mean:
-            "The other nodes try them in this order, also after a restart. Connections that stand stay until they break.",
+            "The other nodes try the addresses in this order, also after a restart. Existing \
+             connections are kept until they fail.",
             "其他節點依此順序連線，重新啟動後仍有效。現有連線會維持到中斷為止。";
-        links_set: "These were set here or by the command.", "這些是在此處或以命令設定的。";
-        links_found: "Nobody has set any: these are those of the configuration or of the host.", "尚未設定；目前採用設定檔或主機的位址。";
+        links_set: "These addresses were set here or on the command line.", "這些是在此處或以命令設定的。";
+        links_found: "No addresses were set: these come from the configuration file or the host's \
+             interfaces.", "尚未設定；目前採用設定檔或主機的位址。";
         links_tried(&str):
-            |until| format!("These are only tried. Unless you keep them, the node goes back by itself at {until}."),
+            |until| format!("These addresses are on trial. Unless you keep them, the node reverts \
+                 automatically at {until}."),
             |until| format!("目前只是試行。若不保留，節點會在 {until} 自行還原。");
-        links_auto: "Back to those of the host", "恢復為主機的位址";
-        turn: "Turn", "順序";
-        in_use: "in use from here", "本節點以此連線";
-        seen_when_joining: "seen there when it joined", "加入時觀察到";
-        held: "Settings held", "持有的設定";
-        same: "the same as this node", "與本節點相同";
-        differs: "it is taking what this node holds", "正在接收本節點持有的內容";
-        differs_old: "older than what this node holds, as far as is known", "依最後所知，比本節點的設定舊";
-        events: "Its latest events", "最新事件";
-        no_events: "Nothing was noticed of it since this agent started.", "此代理程式啟動後沒有相關事件。";
+        links_auto: "Reset to the host's addresses", "恢復為主機的位址";
+        turn: "Priority", "順序";
+        in_use: "in use by this node", "本節點以此連線";
+        seen_when_joining: "observed when it joined", "加入時觀察到";
+        held: "Configuration", "持有的設定";
+        same: "in sync with this node", "與本節點相同";
+        differs: "syncing with this node", "正在接收本節點持有的內容";
+        differs_old: "behind this node when last seen", "依最後所知，比本節點的設定舊";
+        events: "Recent events", "最新事件";
+        no_events: "No events for this node since this agent started.", "此代理程式啟動後沒有相關事件。";
         new_name: "New name", "新名稱";
         rename_title(&str): |node| format!("Rename {node}"), |node| format!("重新命名 {node}");
         rename_means:
-            "All nodes show the new name. Rights and settings go on, since they know the node by its id; its host's own name stays as it is.",
+            "All nodes show the new name. Permissions and settings are unaffected, because they \
+             refer to the node by its ID. The hostname does not change.",
             "所有節點都會顯示新名稱。權限與設定以識別碼辨識節點，因此不受影響；主機本身的名稱不變。";
         rename_it: "Rename", "重新命名";
         rename_whole_means:
-            "All nodes show the new name. Join Information that was made before shows the old one, and stays good.",
+            "All nodes show the new name. Existing Join Information shows the old name and remains \
+             valid.",
             "所有節點都會顯示新名稱。先前產生的加入資訊仍顯示舊名稱，但繼續有效。";
         remove_title(usize):
-            |count| format!("Remove {count} nodes for good"),
+            |count| format!("Remove {count} nodes permanently"),
             |count| format!("永久移除 {count} 個節點");
-        remove_title_one(&str): |node| format!("Remove {node} for good"), |node| format!("永久移除 {node}");
+        remove_title_one(&str): |node| format!("Remove {node} permanently"), |node| format!("永久移除 {node}");
         stays_out:
-            "It cannot come back under its key, not by a restart, a clock or an old copy. The host itself is not touched.",
+            "The node can never rejoin with its current key, even after a restart, a clock change \
+             or a restore from an old copy. The host itself is not modified.",
             "它無法再以原金鑰回來，重新啟動、調整時鐘或還原舊備份都不行。主機本身不受影響。";
         may_come_back:
-            "If the host may come back, wait: it goes on by itself, after any length of time.",
+            "If the host may come back, wait: it reconnects automatically, however long it was \
+             offline.",
             "若主機可能恢復，請等待：無論多久，它都會自動繼續。";
         still_there(&str):
-            |nodes| format!("Still running: {nodes}. A node that is removed while it runs stops being a member at once."),
+            |nodes| format!("Still running: {nodes}. A running node loses its membership as soon as it is \
+                 removed."),
             |nodes| format!("仍在線上：{nodes}。執行中的節點被移除後會立即失去成員資格。");
         type_name: "Type the name of the node", "請輸入節點名稱";
-        type_count: "Type how many nodes", "請輸入節點數量";
-        mistyped: "Nothing was removed: what you typed is not what was asked for.", "未移除任何節點：輸入的內容不符。";
+        type_count: "Type the number of nodes", "請輸入節點數量";
+        mistyped: "Nothing was removed: the confirmation text does not match.", "未移除任何節點：輸入的內容不符。";
         tick_below:
-            "If you want to do it all the same, tick the box below.",
+            "To proceed anyway, tick the box below.",
             "若仍要繼續，請勾選下方的選項。";
-        force: "Remove it however few nodes this one reaches", "無論本節點能連到多少節點都移除";
-        force_help: "Only if you know that it is not this node that is cut off.", "僅在確定本節點並未與其他節點隔離時使用。";
+        force: "Remove even if this node reaches few other nodes", "無論本節點能連到多少節點都移除";
+        force_help: "Only if you are sure that this node is not the isolated one.", "僅在確定本節點並未與其他節點隔離時使用。";
         nothing_selected: "No node is selected.", "未選取任何節點。";
         leave_title(&str): |name| format!("Leave {name}"), |name| format!("離開 {name}");
         leave_means:
-            "This node becomes standalone, and the others go on without it. Its data is put aside in a folder on this host. It can join again, with new Join Information.",
+            "This node becomes standalone, and the cluster continues without it. Its data is \
+             archived in a directory on this host. It can rejoin with new Join Information.",
             "本節點將成為獨立節點，其他節點照常運作。資料會移到本機的資料夾保存。之後可用新的加入資訊再次加入。";
-        leave_force: "Leave even if something is lost by it", "即使會遺失資料也離開";
+        leave_force: "Leave even if data is lost", "即使會遺失資料也離開";
         leave_force_help:
-            "This is needed where no other node holds what this one holds.",
+            "Required if this node has changes that no other node has.",
             "當沒有其他節點持有本節點的資料時需要此選項。";
         departed(&str, &str):
             |node, datacenter| format!("{node} has left {datacenter}"),
             |node, datacenter| format!("{node} 已離開 {datacenter}");
         departed_means:
-            "It stands alone now. It can create a Data Center, or join one with new Join Information.",
+            "It is now standalone. It can create a cluster, or join one with new Join Information.",
             "它現在是獨立節點，可以建立資料中心，或用新的加入資訊加入。";
         former_data: "Old data", "舊資料";
         signs_out:
-            "You were signed in as a user of that Data Center. To go on with this node, sign in again.",
+            "You were signed in as a user of that cluster. To continue on this node, sign in again.",
             "您原本以該資料中心的使用者登入。若要繼續使用本節點，請重新登入。";
-        go_on: "Go on", "繼續";
-        leave_it(&str): |node| format!("Take {node} out"), |node| format!("讓 {node} 離開");
+        go_on: "Continue", "繼續";
+        leave_it(&str): |node| format!("Take {node} out of the cluster"), |node| format!("讓 {node} 離開");
     }
 }

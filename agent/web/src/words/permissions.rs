@@ -7,41 +7,41 @@ texts! {
             |count| if count == 1 { "1 user".to_owned() } else { format!("{count} users") },
             |count| format!("{count} 位使用者");
         grants(usize):
-            |count| if count == 1 { "1 grant".to_owned() } else { format!("{count} grants") },
+            |count| if count == 1 { "1 permission".to_owned() } else { format!("{count} permissions") },
             |count| format!("{count} 項授權");
 
-        can: "Can they?", "權限查詢";
-        who: "Who", "誰";
-        does: "does what", "做什麼";
-        to_what: "to what", "對什麼";
-        ask: "Ask", "查詢";
+        can: "Effective permissions", "權限查詢";
+        who: "User", "誰";
+        does: "Privilege", "做什麼";
+        to_what: "Path", "對什麼";
+        ask: "Check", "查詢";
         yes: "Yes.", "可以。";
         no: "No.", "不可以。";
-        as_user(&str): |user| format!("See the pages as {user}"), |user| format!("以 {user} 的身分檢視頁面");
+        as_user(&str): |user| format!("View the web UI as {user}"), |user| format!("以 {user} 的身分檢視頁面");
 
-        grants_panel: "Grants", "授權";
-        no_grants: "Nothing is granted here.", "這裡沒有任何授權。";
-        add_up: "rights add up; a forbid wins", "權限累加；禁止優先";
+        grants_panel: "Permissions", "授權";
+        no_grants: "No permissions are granted here.", "這裡沒有任何授權。";
+        add_up: "privileges add up; Deny takes precedence", "權限累加；禁止優先";
         role: "Role", "角色";
-        on: "On", "範圍";
+        on: "Path", "範圍";
         and_below: "and below", "及其下";
-        until: "Until", "期限";
-        no_end: "no end", "無期限";
+        until: "Expires", "期限";
+        no_end: "never", "無期限";
         ended: "ended", "已結束";
-        because: "Because", "原因";
+        because: "Comment", "原因";
         granted_by(&str): |who| format!("granted by {who}"), |who| format!("由 {who} 授予");
         forbidden: "forbidden", "禁止";
-        end_it: "End", "終止";
-        end_ask: "End…", "終止…";
+        end_it: "Remove", "終止";
+        end_ask: "Remove…", "終止…";
         apart:
-            "A node across a partition honours old grants until it hears of the change.",
+            "A partitioned node applies the old permissions until it receives the change.",
             "網路分割另一側的節點在收到變更前，仍會沿用舊的授權。";
         all_roots: "root of each host, through other nodes", "各主機的 root，經由其他節點";
         all_groups: "members of the group peerage on each host", "各主機 peerage 群組的成員";
         all_others: "all other users of each host", "各主機的其他使用者";
 
-        grant: "Grant a role", "授予角色";
-        to: "To", "對象";
+        grant: "Add a permission", "授予角色";
+        to: "User or group", "對象";
         to_help:
             "A user or a group. `local:others` means all users of the hosts; `local:others@pve-1` those of one host.",
             "使用者或群組。`local:others` 代表所有主機的使用者；`local:others@pve-1` 代表單一主機的使用者。";
@@ -49,34 +49,35 @@ texts! {
         path_help:
             "`/` is everything. `/settings/storage` is one part of the settings.",
             "`/` 代表全部；`/settings/storage` 代表設定的一部分。";
-        until_help: "Such as 2h or 30d. Empty means no end.", "例如 2h 或 30d。留空表示無期限。";
-        forbid: "Forbid it instead", "改為禁止";
-        forbid_help: "A forbid wins over all grants.", "禁止優先於所有授權。";
-        grant_it: "Grant", "授予";
+        until_help: "Such as 2h or 30d. Empty means never.", "例如 2h 或 30d。留空表示無期限。";
+        forbid: "Deny", "改為禁止";
+        forbid_help: "Deny overrides all other permissions.", "禁止優先於所有授權。";
+        grant_it: "Add", "授予";
 
-        end_title: "End this grant?", "要終止這項授權嗎？";
-        end_grant: "End the grant", "終止授權";
-        end_trial: "Try a minute without it", "先試一分鐘";
-        rests: "tried without it; holds again", "暫停試行，恢復於";
+        end_title: "Remove this permission?", "要終止這項授權嗎？";
+        end_grant: "Remove the permission", "終止授權";
+        end_trial: "Try for a minute without it", "先試一分鐘";
+        rests: "suspended for a trial; restored", "暫停試行，恢復於";
         loses: "Loses", "失去";
-        regains: "Is no longer forbidden", "不再禁止";
+        regains: "Is no longer denied", "不再禁止";
         the_role: "the role", "角色";
         whole_group(&str): |name| format!("all users of the group {name}"), |name| format!("群組 {name} 的所有使用者");
         program(&str): |name| format!("programs with the token {name}"), |name| format!("使用權杖 {name} 的程式");
-        only_on(&str): |host| format!("only of the host {host}"), |host| format!("僅限主機 {host}");
+        only_on(&str): |host| format!("only on the host {host}"), |host| format!("僅限主機 {host}");
         root_keeps:
-            "On its own host root can still do everything. It only loses what it may do from there on other nodes.",
+            "root can still do everything on its own host. It only loses access from there to \
+             other nodes.",
             "root 在自己的主機上仍可執行所有操作，只會失去從該主機操作其他節點的權限。";
         others_hold:
-            "Other grants stay. What they allow is still allowed.",
+            "Other permissions are unaffected and still apply.",
             "其他授權不受影響，其允許的操作仍然可以執行。";
         grants_hold:
-            "What other grants allow is allowed again.",
+            "Other permissions apply again.",
             "其他授權所允許的操作將恢復。";
 
         users_panel: "Users", "使用者";
         no_users:
-            "There is none yet: who may use the shell of a host signs in by a link.",
+            "There are no users yet. Anyone with shell access to a host can sign in with a link.",
             "尚無使用者：能使用主機命令列的人可透過連結登入。";
         user: "User", "使用者";
         name: "Name", "名稱";
@@ -93,24 +94,26 @@ texts! {
         add_it: "Add", "新增";
         remove_title(&str): |name| format!("Remove {name}"), |name| format!("移除 {name}");
         remove_means:
-            "Its tokens and grants go with it, for good. To keep them, disable the user instead.",
+            "The user's tokens and permissions are also removed permanently. To keep them, disable \
+             the user instead.",
             "其權杖與授權會一併永久移除。若要保留，請改為停用。";
 
         account: "Account", "帳號";
         account_help:
-            "After a new password the user must sign in again everywhere.",
+            "After a password change, the user must sign in again everywhere.",
             "設定新密碼後，使用者必須在所有裝置重新登入。";
         set_password: "Set a new password", "設定新密碼";
         new_password: "New password", "新密碼";
         set_it: "Set", "設定";
-        set_details: "Change the details", "變更詳細資料";
+        set_details: "Edit", "變更詳細資料";
         save: "Save", "儲存";
-        comment: "Note", "備註";
-        mail: "Mail address", "電子郵件";
+        comment: "Comment", "備註";
+        mail: "Email", "電子郵件";
         expires: "expires", "到期：";
         expires_after: "Expires after", "多久後到期";
         expires_help:
-            "Such as 30d, from now on. 0 means never. Empty changes nothing.",
+            "A duration from now, such as 30d. 0 means never. Leave empty to keep the current \
+             value.",
             "從現在起算，例如 30d。0 表示永不到期。留空則不變更。";
         sessions: "Sessions", "工作階段";
         no_sessions: "This user is not signed in.", "此使用者目前未登入。";
@@ -118,52 +121,52 @@ texts! {
 
         groups: "Groups", "群組";
         group: "Group", "群組";
-        no_groups: "There is none. A role that is granted to a group is granted to all its users.", "目前沒有群組。授予群組的角色，其所有使用者都會獲得。";
+        no_groups: "There are no groups. A role granted to a group applies to all its users.", "目前沒有群組。授予群組的角色，其所有使用者都會獲得。";
         in_no_group: "This user is in no group.", "此使用者不屬於任何群組。";
-        nobody_in: "Nobody is in this group.", "此群組沒有使用者。";
+        nobody_in: "This group has no members.", "此群組沒有使用者。";
         through_group: "through another group", "透過其他群組";
-        take_out: "Take out", "移出";
+        take_out: "Remove", "移出";
         put_into: "Add to a group", "加入群組";
         put_user: "Add a user to this group", "將使用者加入此群組";
         put_group: "Add a group to this group", "將群組加入此群組";
         groups_inside: "Groups in this group", "此群組內的群組";
-        no_groups_inside: "There is none. The users of a group in here are in this group, too.", "目前沒有。加入此處的群組，其使用者也屬於此群組。";
+        no_groups_inside: "There are none. The users of a nested group also belong to this group.", "目前沒有。加入此處的群組，其使用者也屬於此群組。";
         add_group: "Add a group", "新增群組";
         remove_group_means:
-            "Its users stay, but lose what was granted to the group. It cannot be undone.",
+            "Its users are kept, but lose the group's permissions. This cannot be undone.",
             "其使用者會保留，但會失去授予此群組的權限。此動作無法復原。";
 
         roles: "Roles", "角色";
-        rights: "Rights", "權限";
+        rights: "Privileges", "權限";
         own: "own", "自訂";
         built_in: "built in", "內建";
-        add_role: "Make a role", "建立角色";
+        add_role: "Create a role", "建立角色";
         remove_role_means:
-            "All grants of this role end, too. It cannot be undone.",
+            "All permissions that use this role are also removed. This cannot be undone.",
             "此角色的所有授權也會終止。此動作無法復原。";
 
-        tokens: "Tokens of programs", "程式權杖";
-        no_tokens: "There is none.", "目前沒有。";
+        tokens: "API Tokens", "程式權杖";
+        no_tokens: "There are no API tokens.", "目前沒有。";
         token: "Token", "權杖";
         of: "of", "屬於";
-        may: "May", "用途";
+        may: "Scope", "用途";
         used: "Last used", "最近使用";
         never: "never", "從未";
         revoke: "Revoke", "撤銷";
         revoke_ask: "Revoke…", "撤銷…";
         revoke_title(&str): |token| format!("Revoke the token {token}"), |token| format!("撤銷權杖 {token}");
         revoke_means(&str):
-            |user| format!("Programs that use it can do nothing more in the name of {user}. It cannot be undone."),
+            |user| format!("Programs that use this token can no longer act as {user}. This cannot be undone."),
             |user| format!("使用此權杖的程式將無法再以 {user} 的身分執行任何操作。此動作無法復原。");
-        make_token: "Make a token", "產生權杖";
+        make_token: "Create a token", "產生權杖";
         scope_help: "`read`, `secrets`, `all`, or `ROLE@PATH`. Empty means read, without secrets.", "`read`、`secrets`、`all` 或 `ROLE@PATH`。留空表示 read，不含機密。";
-        ttl_help: "Such as 30d. Empty means 90 days, 0 means no end.", "例如 30d。留空表示 90 天，0 表示無期限。";
-        current: "Your present password", "您目前的密碼";
+        ttl_help: "Such as 30d. Empty means 90 days, 0 means never.", "例如 30d。留空表示 90 天，0 表示無期限。";
+        current: "Your current password", "您目前的密碼";
         current_help:
-            "Only needed for a token of your own. For a token of another user leave it empty.",
+            "Only required for your own tokens. Leave empty for another user's token.",
             "只有產生您自己的權杖時才需要。若為其他使用者的權杖，請留空。";
-        make_it: "Make", "產生";
-        made_token: "The token is made", "權杖已產生";
+        make_it: "Create", "產生";
+        made_token: "Token created", "權杖已產生";
         shown_once: "Copy it now: it is shown only once", "請立即複製，權杖只顯示一次";
         have_it: "Go back", "返回";
     }

@@ -18,22 +18,24 @@ texts! {
             |count| format!("另有 {count} 份，請篩選後檢視");
         none: "Nothing is set yet", "尚無設定";
         none_how:
-            "Whatever is set on any node holds on every node. Programs read it here, over the api, and by the command:",
+            "A setting made on any node applies to every node. Programs can read it through the \
+             API or with this command:",
             "在任一節點的設定會在每個節點生效。程式可透過 API 或下列命令讀取：";
-        none_fits: "No document fits", "沒有符合的文件";
+        none_fits: "No matching documents", "沒有符合的文件";
         new: "New document", "新文件";
         new_help:
-            "A path such as storage/nas1: what stands before the first / groups documents.",
+            "A path such as storage/nas1. The part before the first / is the section.",
             "路徑，例如 storage/nas1；第一個 / 之前的部分用來分組。";
         open: "Set its fields…", "設定欄位…";
         path: "Path", "路徑";
-        is_new: "It does not exist yet. It comes into being when it is saved.", "此文件尚不存在，儲存後才會建立。";
+        is_new: "This document does not exist yet. It is created when you save it.", "此文件尚不存在，儲存後才會建立。";
         field: "Field", "欄位";
         value: "Value", "值";
         value_help:
-            "A value is JSON where it reads as JSON (3, true, [1, 2]), else a text. Empty takes the field away; \"\" is the empty text.",
+            "A value is parsed as JSON if possible (3, true, [1, 2]), otherwise as a string. An \
+             empty value removes the field; \"\" is the empty string.",
             "可解析為 JSON 的值（3、true、[1, 2]）視為 JSON，其餘視為文字。留空會移除該欄位；\"\" 表示空字串。";
-        too_large: "This document is too large for a form. Programs and the command change it.", "此文件太大，無法以表單編輯，請改用程式或命令變更。";
+        too_large: "This document is too large for a form. Change it through the API or the command line.", "此文件太大，無法以表單編輯，請改用程式或命令變更。";
         another: "Another field", "新增欄位";
         default(&str): |value| format!("Default: {value}."), |value| format!("預設值：{value}。");
         /// The punctuation that ends a sentence.
@@ -43,46 +45,50 @@ texts! {
         choose_type: "Choose the type first. Then its fields appear.", "請先選擇類型，再填寫欄位。";
         next: "Show its fields", "顯示欄位";
         sections: "Fields are checked in documents whose path begins with one of these. Other documents may have any fields:", "下列開頭屬於各個區段，欄位會經過檢查；其他路徑可自由使用：";
-        unfit: "This document does not fit its section:", "此文件不符合所屬區段的格式：";
-        in_force: "The latest state that fits:", "最近一次符合格式的內容：";
-        nothing_in_force: "No state without faults is known.", "已知的內容皆不符合格式。";
-        preview: "See what would change", "檢視將變更的內容";
-        would_change: "What would change", "將變更的內容";
+        unfit: "This document does not match the schema of its section:", "此文件不符合所屬區段的格式：";
+        in_force: "The last valid state:", "最近一次符合格式的內容：";
+        nothing_in_force: "No valid state is known.", "已知的內容皆不符合格式。";
+        preview: "Review", "檢視將變更的內容";
+        would_change: "Changes", "將變更的內容";
         unchanged: "Nothing would change.", "沒有任何變更。";
         save(usize): |nodes| if nodes < 2 { "Save".to_owned() } else { format!("Save to {nodes} nodes") }, |nodes| if nodes < 2 { "儲存".to_owned() } else { format!("儲存到 {nodes} 個節點") };
-        secret_set: "it stays unless you type a new one", "若不輸入新值則保持不變";
-        secret_new: "nobody sees it", "任何人都看不到";
+        secret_set: "unchanged unless you enter a new one", "若不輸入新值則保持不變";
+        secret_new: "stored encrypted and not shown", "任何人都看不到";
         exposed(usize):
-            |count| if count == 1 { "1 secret to set anew".to_owned() } else { format!("{count} secrets to set anew") },
+            |count| if count == 1 { "1 secret to rotate".to_owned() } else { format!("{count} secrets to rotate") },
             |count| format!("{count} 個機密需要重新設定");
         exposed_means:
-            "Nodes that are gone know these. Change each where it is used first, then here.",
+            "Former members know these secrets. Change each one where it is used first, then here.",
             "已離開的節點仍知道這些值。請先在使用處變更，再於此處更新。";
         known_to(&str): |names| format!("known to {names}"), |names| format!("{names} 知道");
-        known_to_none: "no member can open it", "沒有成員能解開";
+        known_to_none: "no member can decrypt it", "沒有成員能解開";
         withheld:
-            "Nobody who may read these secrets has approved the destination below, so they are withheld:",
+            "These secrets are withheld, because no user who may read them has approved the \
+             destination below:",
             "下列目的地尚未經有權讀取機密的人核准，因此暫不提供這些機密：";
         approve: "Approve this destination", "核准此目的地";
         who_approves:
-            "Someone with the right secrets.audit can approve it. Setting the secret again does so, too.",
+            "A user with the privilege secrets.audit can approve it. Setting the secret again also \
+             approves it.",
             "具有 secrets.audit 權限的人可以核准；重新設定機密也有同樣效果。";
         reveal: "Show secrets", "顯示機密";
         try_out: "Try it for a minute", "先試一分鐘";
         tried_until(&str, &str):
-            |fields, until| format!("{fields} is only tried. Unless you keep it, every node goes back by itself at {until}:"),
+            |fields, until| format!("{fields} is on trial. Unless you keep it, every node reverts automatically at \
+                 {until}:"),
             |fields, until| format!("{fields} 目前只是試行。若不保留，所有節點會在 {until} 自行還原：");
         keep: "Keep it", "保留";
-        go_back: "Change it further", "繼續修改";
-        meanwhile: "Somebody has changed this field since you opened the page.", "您開啟本頁後，已有人變更此欄位。";
+        go_back: "Back", "繼續修改";
+        meanwhile: "This field was changed since you opened the page.", "您開啟本頁後，已有人變更此欄位。";
         in_conflict: "in conflict", "衝突";
-        settles: "This settles the conflict about the field.", "這會解決此欄位的衝突。";
-        contested(&str): |fields| format!("Two edits of {fields} contradict each other. One of them shows; a new value settles that, too."), |fields| format!("{fields} 有兩個互相衝突的變更，目前採用其一；寫入新值也會解決衝突。");
+        settles: "This resolves the conflict on this field.", "這會解決此欄位的衝突。";
+        contested(&str): |fields| format!("Two edits of {fields} conflict. One of them is in effect; writing a new value also \
+             resolves the conflict."), |fields| format!("{fields} 有兩個互相衝突的變更，目前採用其一；寫入新值也會解決衝突。");
         saved(&str): |path| format!("{path} is saved"), |path| format!("{path} 已儲存");
-        is_tried(&str): |path| format!("{path} is tried"), |path| format!("{path} 試行中");
+        is_tried(&str): |path| format!("{path} is on trial"), |path| format!("{path} 試行中");
         is_removed(&str): |path| format!("{path} is removed"), |path| format!("{path} 已移除");
         undone(&str): |path| format!("The change of {path} is undone"), |path| format!("{path} 的變更已復原");
-        no_need_to_stay: "You need not stay here.", "您不必停留在此頁。";
+        no_need_to_stay: "You can leave this page.", "您不必停留在此頁。";
         undo: "Undo", "復原";
         remove: "Remove…", "移除…";
         remove_title(&str): |path| format!("Remove {path}"), |path| format!("移除 {path}");
@@ -90,60 +96,64 @@ texts! {
             "It is removed from all nodes. Its history is kept for a while, and you can restore it from there.",
             "所有節點都會移除此文件。變更紀錄會保留一段時間，可從中還原。";
         history: "History", "變更紀錄";
-        to_form: "To the document", "回到文件";
-        effects: "On the nodes", "各節點狀態";
-        effects_of(&str): |path| format!("{path} on the nodes"), |path| format!("各節點上的 {path}");
+        to_form: "Back to the document", "回到文件";
+        effects: "Status", "各節點狀態";
+        effects_of(&str): |path| format!("Status of {path}"), |path| format!("各節點上的 {path}");
         node: "Node", "節點";
-        held_there: "The node holds", "節點持有";
-        programs_get: "Its programs get", "程式取得";
-        no_answer: "no answer", "沒有回應";
+        held_there: "Stored on the node", "節點持有";
+        programs_get: "Provided to programs", "程式取得";
+        no_answer: "no response", "沒有回應";
         latest_state: "the latest state", "最新內容";
         older_state: "an older state, or none", "較舊的內容，或沒有此文件";
-        not_as_set: "is not as set", "與設定不符";
-        not_used: "nothing uses it", "未使用";
+        not_as_set: "not applied", "與設定不符";
+        not_used: "not in use", "未使用";
         send_test: "Send a test", "傳送測試";
         test_sent(&str): |node| format!("{node} sent a test."), |node| format!("{node} 已傳送測試。");
         uses_help:
-            "Programs of a host get settings as files, by templates and by hooks: `peerage guide using-settings` tells how.",
+            "Programs on a host receive settings through files, templates and hooks: see `peerage \
+             guide using-settings`.",
             "主機上的程式可經由檔案、範本與 hooks 取得設定：請見 `peerage guide using-settings`。";
         history_of(&str): |path| format!("History of {path}"), |path| format!("{path} 的變更紀錄");
-        newest_first: "the newest first", "由新到舊";
-        shows_now: "shows now", "目前採用";
-        still_shows(&str): |fields| format!("still shows: {fields}"), |fields| format!("目前仍採用：{fields}");
+        newest_first: "newest first", "由新到舊";
+        shows_now: "current", "目前採用";
+        still_shows(&str): |fields| format!("still current: {fields}"), |fields| format!("目前仍採用：{fields}");
         removed: "removed", "已移除";
-        unset: "took away", "移除";
+        unset: "unset", "移除";
         wrote: "What this change wrote", "此變更寫入的內容";
         left_out(&str):
-            |fields| format!("The values of {fields} are not kept any more."),
+            |fields| format!("The values of {fields} are no longer stored."),
             |fields| format!("{fields} 的值已不再保留。");
-        as_then: "Make it as it was right after this change", "還原成此變更之後的狀態";
-        revert_means: "That is a change of its own, and can be reverted, too.", "這也是一次變更，同樣可以還原。";
+        as_then: "Revert to the state after this change", "還原成此變更之後的狀態";
+        revert_means: "This is a new change, which can also be reverted.", "這也是一次變更，同樣可以還原。";
         revert: "Revert", "還原";
         conflicts_lead:
-            "Both sides of a partition wrote the same field. Nothing is lost: one value shows on all nodes, and the other waits here until somebody settles it.",
+            "Both sides of a partition wrote the same field. Nothing is lost: one value is in \
+             effect on all nodes, and the other is kept here until you resolve the conflict.",
             "網路分割的兩側寫入了同一欄位。資料沒有遺失：所有節點採用其一，另一個在此等待處理。";
-        no_conflicts: "There is no conflict", "沒有衝突";
+        no_conflicts: "There are no conflicts", "沒有衝突";
         no_conflicts_how:
-            "Where two sides of a partition write one field without knowing of each other, both values stand here.",
+            "If both sides of a partition write the same field concurrently, both values are \
+             listed here.",
             "當網路分割的兩側各自寫入同一欄位時，兩個值都會列在此處。";
-        does_not_show: "does not show", "目前未採用";
+        does_not_show: "not in effect", "目前未採用";
         who: "Who", "變更者";
         when: "When", "時間";
         by_clock_of(&str): |node| format!("by the clock of {node}"), |node| format!("依 {node} 的時鐘");
         along_with: "Along with", "一併寫入";
-        taken_away: "(taken away)", "（已移除）";
+        taken_away: "(unset)", "（已移除）";
         neither: "Neither; set it to", "都不採用，設為";
-        settle: "Settle", "解決";
+        settle: "Resolve", "解決";
         settle_means:
             "The chosen value is written again on all nodes. The other stays in the history.",
             "選定的值會重新寫入此欄位；未採用的值仍保留在變更紀錄中。";
         backup: "Backup", "備份";
         backup_means:
-            "One file with the settings and their history, the members, and who may do what. The private keys of this node are not in it.",
+            "One file with the settings and their history, the members and the permissions. It \
+             does not contain this node's private keys.",
             "一個檔案，包含設定及其歷史、成員，以及各人的權限。不包含本節點的私密金鑰。";
         backup_restores:
-            "`peerage restore FILE` founds a new Data Center out of it.",
+            "`peerage restore FILE` creates a new cluster from it.",
             "執行 `peerage restore FILE` 可以用它建立新的資料中心。";
-        backup_save: "Save a backup", "下載備份";
+        backup_save: "Download backup", "下載備份";
     }
 }

@@ -6,13 +6,13 @@ texts! {
         skip: "Skip to the content", "跳到內容";
         this_is: "this is", "本機";
         seen_from: "seen from", "來自";
-        account: "My rights and sessions", "我的權限與工作階段";
-        programs: "For programs", "API 說明";
+        account: "My permissions and sessions", "我的權限與工作階段";
+        programs: "API", "API 說明";
         guide: "Guide", "使用指南";
-        about_this: "What the guide says about this page", "使用指南中關於本頁的說明";
+        about_this: "Help for this page", "使用指南中關於本頁的說明";
         language: "Language", "語言";
-        theme: "Colours", "色彩";
-        as_system: "As the system", "依系統設定";
+        theme: "Theme", "色彩";
+        as_system: "System default", "依系統設定";
         light: "Light", "淺色";
         dark: "Dark", "深色";
         sign_out: "Sign out", "登出";
@@ -30,29 +30,29 @@ texts! {
         reload: "Reload", "重新載入";
         /// Followed by the age of the page, then `lost_rest`.
         lost(&str):
-            |node| format!("{node} does not answer. What you see is from "),
+            |node| format!("{node} is not responding. This page is from "),
             |node| format!("{node} 沒有回應。您看到的是 ");
         lost_rest: " ago.", "前的內容。";
-        lost_kept: "Whatever was acknowledged is kept. This page tries again by itself.", "已確認的變更都已保存。本頁會自動重試。";
-        go_on(&str): |node| format!("Go on with {node}"), |node| format!("改用 {node}");
+        lost_kept: "All acknowledged changes are saved. This page retries automatically.", "已確認的變更都已保存。本頁會自動重試。";
+        go_on(&str): |node| format!("Continue on {node}"), |node| format!("改用 {node}");
         signed_out:
-            "You are not signed in any more. What you have typed stays here.",
+            "You are no longer signed in. Your input stays on this page.",
             "您已登出。輸入的內容仍保留在本頁。";
         sign_in: "Sign in", "登入";
         as_other(&str):
-            |user| format!("You see the pages as {user} sees them, and change nothing meanwhile."),
+            |user| format!("You are viewing the web UI as {user}, in read-only mode."),
             |user| format!("您正以 {user} 的身分檢視頁面，期間無法變更任何內容。");
         own_view: "Back to my own view", "回到我的檢視";
         find: "Find a node or a setting", "尋找節點或設定";
         show_tree: "Show the tree", "顯示樹狀目錄";
         tree: "Data Center", "資料中心";
         filter_tree: "Filter the tree", "篩選樹狀目錄";
-        alive_more(usize): |count| format!("{count} alive"), |count| format!("{count} 個線上");
+        alive_more(usize): |count| format!("{count} online"), |count| format!("{count} 個線上");
         activity: "Activity", "活動";
         in_step(usize, usize):
-            |held, all| format!("settings in step on {held} of {all}"),
+            |held, all| format!("configuration in sync on {held} of {all}"),
             |held, all| format!("{all} 個節點中 {held} 個設定同步");
-        no_activity: "Nobody has changed anything since this agent started.", "此代理程式啟動後尚無任何變更。";
+        no_activity: "No changes since this agent started.", "此代理程式啟動後尚無任何變更。";
         summary: "Summary", "摘要";
         nodes: "Nodes", "節點";
         settings: "Settings", "設定";
@@ -61,6 +61,6 @@ texts! {
         permissions: "Permissions", "權限";
         events: "Events", "事件";
         invite: "Join Information", "加入資訊";
-        may_not: "You can look here, but change nothing.", "您可以檢視，但無法變更。";
+        may_not: "You have read-only access here.", "您可以檢視，但無法變更。";
     }
 }

@@ -11,13 +11,13 @@ const FINAL: u8 = 9;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Refusal {
     /// The request cannot be decoded, or has a value that no valid request has.
-    #[error("the request does not read: {0}")]
+    #[error("the request is malformed: {0}")]
     Malformed(String),
     /// The terms are not what the issuer signed, or the proof fails.
     #[error("the Join Information was altered, or its secret is wrong")]
     NotProven,
     /// The seed belongs to another cluster, or to none.
-    #[error("wrong Data Center: the Join Information is for {wanted}, the node that answered {}", elsewhere(.found.as_deref(), .ended.as_deref()))]
+    #[error("wrong cluster: the Join Information is for {wanted}, the node that answered {}", elsewhere(.found.as_deref(), .ended.as_deref()))]
     WrongDataCenter {
         /// The cluster name in the invitation.
         wanted: String,
@@ -29,7 +29,7 @@ pub enum Refusal {
         ended: Option<String>,
     },
     /// The issuer is unknown to the seed, or is no longer a member.
-    #[error("the Join Information was issued by {issuer}, which {}", if *.removed { "was removed from the Data Center" } else { "is not known as a member here (yet)" })]
+    #[error("the Join Information was issued by {issuer}, which {}", if *.removed { "was removed from the cluster" } else { "is not known as a member here (yet)" })]
     Issuer {
         /// The issuer's name.
         issuer: String,
@@ -38,7 +38,8 @@ pub enum Refusal {
     },
     /// The issuer cannot admit nodes until it is accepted.
     #[error(
-        "the Join Information was issued by {issuer}, which came in beyond the uses of its own invitation and lets nobody in until it is accepted"
+        "the Join Information was issued by {issuer}, which joined beyond the use limit of its own \
+         invitation and cannot admit nodes until it is accepted"
     )]
     IssuerUnaccepted {
         /// The issuer's name.
@@ -46,7 +47,8 @@ pub enum Refusal {
     },
     /// The seed cannot admit nodes until it is accepted.
     #[error(
-        "{member} came in beyond the uses of its own invitation, and lets nobody in until it is accepted"
+        "{member} joined beyond the use limit of its own invitation, and cannot admit nodes until \
+         it is accepted"
     )]
     SeedUnaccepted {
         /// The seed's name.
@@ -62,7 +64,7 @@ pub enum Refusal {
     #[error("the Join Information was revoked")]
     Revoked,
     /// The invitation has reached its use limit, counting admissions in progress.
-    #[error("the Join Information is used up: it admits {uses}, and did")]
+    #[error("the Join Information is used up: its limit of {uses} has been reached")]
     UsedUp {
         /// The invitation's use limit.
         uses: u32,
@@ -145,7 +147,7 @@ pub enum Refusal {
         place: String,
     },
     /// The node with the joiner's key was removed from the cluster.
-    #[error("this node was removed from the Data Center by {who} on {by}, and its key stays out")]
+    #[error("this node was removed from the cluster by {who} on {by}, and its key cannot join again")]
     Removed {
         /// The member on which the removal was requested.
         by: String,
@@ -154,7 +156,7 @@ pub enum Refusal {
     },
     /// The joiner and the member speak different versions of the protocol.
     #[error(
-        "the versions do not go together: this node speaks protocol {joiner}, {member} speaks {found}"
+        "the versions are incompatible: this node speaks protocol {joiner}, {member} speaks {found}"
     )]
     Version {
         /// The version that the joiner speaks.
@@ -281,7 +283,7 @@ impl Refusal {
             }
             Self::NotProven => "copy the whole string again from `peerage invite`".into(),
             Self::WrongDataCenter { .. } => {
-                "make the Join Information on a node of the Data Center that you mean: `peerage invite`"
+                "create the Join Information on a node of the intended cluster: `peerage invite`"
                     .into()
             }
             Self::Issuer { removed: false, .. } => {
@@ -309,21 +311,22 @@ impl Refusal {
                 )
             }
             Self::NotGone { .. } => {
-                "only one that is gone can be replaced: let it `peerage leave`, or `peerage remove` it \
-                 on another member, and paste the same string again; or join under another name"
+                "only a node that is gone can be replaced: run `peerage leave` on it, or `peerage \
+                 remove` it on another member, and paste the same string again; or join under \
+                 another name"
                     .into()
             }
             Self::NameTaken { .. } => {
-                "choose another: `peerage join --name NAME ...`; if this host is the same one, \
-                 installed anew, and the old is down: `peerage join --replace ...`; the same \
-                 string still holds"
+                "choose another: `peerage join --name NAME ...`; if this is the same host \
+                 reinstalled and the old node is offline: `peerage join --replace ...`; the same \
+                 string is still valid"
                     .into()
             }
             Self::NamePattern { .. } | Self::BadName(_) => {
-                "choose another: `peerage join --name NAME ...`; the same string still holds".into()
+                "choose another: `peerage join --name NAME ...`; the same string is still valid".into()
             }
             Self::ClockOff { member, .. } => format!(
-                "set the one that is wrong, this node's or that of {member} (timedatectl set-ntp \
+                "correct the wrong clock, this node's or that of {member} (timedatectl set-ntp \
                  true), then paste the same string again"
             ),
             Self::SeedClockOff { member, .. } => format!(

@@ -264,7 +264,7 @@ pub fn uses_left(terms: &Terms, admitted: usize) -> Result<(), Refusal> {
 }
 
 fn array(bytes: &[u8]) -> Result<[u8; SIGNATURE_LEN], Refusal> {
-    bytes.try_into().map_err(|_| Refusal::Malformed("a signature has another length".into()))
+    bytes.try_into().map_err(|_| Refusal::Malformed("a signature has the wrong length".into()))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use super::PREFIX;
 pub enum TokenError {
     /// The string is not a token at all.
     #[error(
-        "this is not Join Information: it opens with `{PREFIX}`, as `peerage invite` prints it"
+        "this is not Join Information: it must start with `{PREFIX}`, as `peerage invite` prints it"
     )]
     NotJoinInformation,
     /// Made by another version.

@@ -62,13 +62,13 @@ impl Roster {
                 let nodes = if *uses == 1 { "node" } else { "nodes" };
                 let more = if *uses as usize > NAMED_MAX { " and others" } else { "" };
                 Some(format!(
-                    "its invitation {} admits {uses} {nodes}, and {}{more} came by it before",
+                    "its invitation {} admits {uses} {nodes}, and {}{more} used it before",
                     invite.short(),
                     names.join(", ")
                 ))
             }
             Unaccepted::Through(other) => Some(format!(
-                "it came in by {}, which came in beyond the uses of its invitation",
+                "it joined through {}, which joined beyond the use limit of its invitation",
                 self.name_of(other)
             )),
         }
@@ -212,7 +212,7 @@ mod tests {
         assert_eq!(unaccepted(&a), [4]);
         let roster = Roster::of(&a);
         let why = roster.why_unaccepted(roster.member(&id(4)).unwrap()).unwrap();
-        assert!(why.contains("admits 1 node, and pve-3 came by it before"), "{why}");
+        assert!(why.contains("admits 1 node, and pve-3 used it before"), "{why}");
         let told =
             |event: &RosterEvent| matches!(event, RosterEvent::Unaccepted(m) if m.id == id(4));
         assert!(roster.events_since(&before).iter().any(told));

@@ -59,7 +59,7 @@ fn the_number_of_a_removal_stays_used() {
     }
     let roster = Roster::of(&honest);
     assert!(roster.member(&id(4)).unwrap().may_object());
-    assert_eq!(roster.member(&id(3)).unwrap().removed_alone_by(), Some(id(2)), "that is one word");
+    assert_eq!(roster.member(&id(3)).unwrap().removed_alone_by(), Some(id(2)), "it counts as one vote");
 }
 
 /// A member signs a setting with the sequence number of an earlier admission or removal. That
@@ -75,7 +75,7 @@ fn a_second_change_under_its_number_takes_back_no_admission_and_no_removal() {
 
         let twin = twin_of(&first);
         let testimony = witness.merge(twin.clone(), false, NOW).testimony;
-        assert_ne!(standings(&witness), before, "the twin took its place");
+        assert_ne!(standings(&witness), before, "the conflicting change replaced it");
         let written =
             testimony.into_iter().map(|(path, edit)| write(&mut witness, &path, edit, 60));
         let written: Vec<SignedChange> = written.collect();

@@ -54,7 +54,7 @@ pub use peerage_types::links::ADDRESSES_MAX;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResolveError {
     /// No node has that name or ID.
-    #[error("no node is named {0:?}, and no node's id starts so")]
+    #[error("no node is named {0:?}, and no node's id starts with that")]
     Nobody(String),
     /// The prefix matches several IDs.
     #[error("{text:?} is the beginning of the ids of {}", .candidates.join(", "))]

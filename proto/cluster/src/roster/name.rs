@@ -17,21 +17,22 @@ pub const DATACENTER_NAME_CHARS_MAX: usize = 64;
 pub enum NameError {
     /// Not a valid node name.
     #[error(
-        "{0:?} cannot name a node: take 1 to 63 letters, digits, '-', '_' or '.', the first a \
+        "{0:?} cannot name a node: use 1 to 63 letters, digits, '-', '_' or '.', the first a \
          letter or digit, without a '.' at the end or two in a row"
     )]
     Node(String),
     /// A loopback name such as `localhost`.
     #[error(
-        "{0:?} cannot name a node: every host calls itself so; take a name that is this one's alone"
+        "{0:?} cannot name a node: every host calls itself that; choose a name that is unique to \
+         this host"
     )]
     OfEveryHost(String),
     /// An IP address, or a string that programs parse as one.
-    #[error("{0:?} cannot name a node: it reads as an address; take a name with a letter in it")]
+    #[error("{0:?} cannot name a node: it reads as an address; choose a name with a letter in it")]
     Address(String),
     /// Not a valid cluster name.
     #[error(
-        "{0:?} cannot name a Data Center: take 1 to 64 characters, none of them control characters"
+        "{0:?} cannot name a cluster: use 1 to 64 characters, none of them control characters"
     )]
     DataCenter(String),
 }

@@ -74,7 +74,7 @@ impl<'a> Detour<'a> {
             CARRIED => Ok(Self::Carried { from: node, packet }),
             // A newer version may add to this message; this version ignores that.
             CANNOT => Ok(Self::Cannot { to: node }),
-            newer => Err(DecodeError::Unknown(format!("detour {newer}"))),
+            newer => Err(DecodeError::Unknown(format!("relay message {newer}"))),
         }
     }
 }

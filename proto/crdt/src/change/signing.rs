@@ -128,7 +128,7 @@ impl<'de> Deserialize<'de> for Signature {
         let bytes = ByteBuf::deserialize(deserializer)?;
         match Self::split(&bytes) {
             Some((signature, [])) => Ok(signature),
-            _ => Err(de::Error::custom("no signature of a change")),
+            _ => Err(de::Error::custom("invalid change signature")),
         }
     }
 }

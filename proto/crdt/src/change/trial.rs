@@ -34,17 +34,17 @@ impl Trial {
     pub(super) fn fault(&self, change: &Change) -> Option<&'static str> {
         let is_deep = |value: &Value| codec::json_depth(value) > codec::JSON_DEPTH_MAX;
         if change.path.is_reserved() || change.remove {
-            return Some("that a record or a removal is a trial");
+            return Some("a system record or a removal cannot be a trial");
         }
         if self.until_ms > change.at.wall_ms().saturating_add(TRIAL_MAX.as_millis() as u64) {
-            return Some("that a trial lasts longer than a day");
+            return Some("the trial lasts longer than a day");
         }
         let touches = |field: &Field| change.touched().any(|touched| touched == field);
         if !self.before.keys().all(touches) {
-            return Some("what was before in a field that it does not touch");
+            return Some("the trial restores a field that it does not touch");
         }
         if self.before.values().any(is_deep) {
-            return Some("a value that nests too deep");
+            return Some("a value is nested too deeply");
         }
         None
     }

@@ -70,7 +70,7 @@ struct Returning<R> {
 
 /// The next action for the owner of the pipeline.
 #[derive(Debug)]
-#[must_use = "those who asked wait for it"]
+#[must_use = "callers are waiting for this action"]
 pub enum Next<R> {
     /// Store this commit atomically, then call [`Desk::committed`] or [`Desk::failed`].
     Commit(Arc<Commit>),
@@ -83,7 +83,7 @@ pub enum Next<R> {
 /// Handle the fields in order. Then a caller that gets its reply sees views that include its
 /// commit, and a watcher only hears of changes that are already acknowledged.
 #[derive(Debug)]
-#[must_use = "those who asked wait for it"]
+#[must_use = "callers are waiting for these outputs"]
 pub struct Speech<R> {
     /// The newly applied changes. The owner updates the views with them first, and notifies local
     /// watchers last.
@@ -313,13 +313,13 @@ impl<R> Desk<R> {
     /// Holds a reply until all operations so far are durable. This is needed even if the request
     /// changed nothing, because the state that it saw may not be durable yet.
     pub fn answer_after_commit(&mut self, reply: R) {
-        debug_assert!(self.lost.is_none(), "nothing is decided upon what is lost");
+        debug_assert!(self.lost.is_none(), "no requests are allowed until the replica is reloaded");
         self.gathering.replies.push(reply);
     }
 
     /// Returns the reply to a read if it may be sent immediately. While a local write is not
     /// durable, the reply could reveal that write, so it is held until the commit.
-    #[must_use = "an answer that comes back is to be given"]
+    #[must_use = "a returned reply must be sent"]
     pub fn answer_read(&mut self, reply: R) -> Option<R> {
         let writing = self.committing.as_ref().is_some_and(|(_, group)| group.writes);
         if !writing && !self.gathering.writes {
@@ -351,8 +351,8 @@ impl<R> Desk<R> {
     }
 
     fn gather(&mut self, outputs: Outputs) {
-        debug_assert!(self.lost.is_none(), "nothing is decided upon what is lost");
-        debug_assert!(self.next.is_none(), "nothing is decided upon what a return replaces");
+        debug_assert!(self.lost.is_none(), "no requests are allowed until the replica is reloaded");
+        debug_assert!(self.next.is_none(), "no requests are allowed during a resync");
         self.gathering.outputs.extend(outputs);
     }
 
@@ -420,7 +420,7 @@ impl<R> Desk<R> {
     /// # Panics
     /// If no commit is in flight.
     pub fn committed(&mut self) -> Speech<R> {
-        let (commit, group) = self.committing.take().expect("a commit that ends has begun");
+        let (commit, group) = self.committing.take().expect("a commit is in flight");
         let next = self.next.take();
         let anew = next.is_some();
         match next {
@@ -437,7 +437,7 @@ impl<R> Desk<R> {
     /// # Panics
     /// If no commit is in flight.
     pub fn failed(&mut self) -> Vec<R> {
-        let (_, failed) = self.committing.take().expect("a commit that ends has begun");
+        let (_, failed) = self.committing.take().expect("a commit is in flight");
         let gathered = mem::take(&mut self.gathering);
         let news = failed.outputs.notify.iter().chain(&gathered.outputs.notify);
         self.lost = Some(news.map(|change| change.dot).collect());

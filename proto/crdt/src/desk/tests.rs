@@ -168,7 +168,7 @@ impl Disk {
                 StoreOp::Seen(writer, seq) => drop(self.seen.raise(*writer, *seq)),
                 StoreOp::Tally(_) => {}
                 StoreOp::Cut(_) | StoreOp::Floor(_) => {
-                    unreachable!("nobody agrees on anything here")
+                    unreachable!("these tests run no GC rounds")
                 }
             }
         }
@@ -379,8 +379,8 @@ impl Owner {
 
     fn tell(&mut self, news: &[SignedChange]) {
         for change in news {
-            assert!(self.disk.holds(&change.dot), "{change:?} is told and is not on disk");
-            assert!(self.told.insert(change.dot), "{change:?} is told twice");
+            assert!(self.disk.holds(&change.dot), "{change:?} is notified but not on disk");
+            assert!(self.told.insert(change.dot), "{change:?} is notified twice");
         }
     }
 
@@ -388,7 +388,7 @@ impl Owner {
         self.answered += 1;
         let (Reply::Decided { upon: dots, .. } | Reply::Showed(dots)) = &reply;
         for dot in dots {
-            assert!(self.disk.holds(dot), "{dot:?} is answered with and is not on disk");
+            assert!(self.disk.holds(dot), "{dot:?} is in a reply but not on disk");
         }
         if let Reply::Decided { wrote, .. } = reply {
             assert!(wrote.is_subset(&self.pushed), "a write is acknowledged and not pushed");
@@ -420,9 +420,9 @@ proptest! {
             owner.take(input, &peers, &changes);
         }
         owner.rest();
-        prop_assert_eq!(owner.asked, owner.answered, "each who asked is answered once");
+        prop_assert_eq!(owner.asked, owner.answered, "every request gets exactly one reply");
         let decided = owner.decided();
-        prop_assert!(decided.is_subset(&owner.told), "what is here is told");
+        prop_assert!(decided.is_subset(&owner.told), "every applied change is notified");
         prop_assert_eq!(owner.desk.replica().digest(), owner.disk.load().digest());
         prop_assert!(owner.desk.replica().undurable.is_empty());
     }

@@ -83,7 +83,7 @@ impl Access {
         for role in roles {
             if role.sure != role.maybe {
                 let name = &role.name.shown;
-                anew.left_out.push(format!("rights of the role {name} that are in conflict"));
+                anew.left_out.push(format!("privileges of the role {name} that are in conflict"));
             }
             let (name, comment) = (Some(&*role.name.given), role.comment.as_deref());
             let edit = OwnRole::editing(None, name, comment, Some(role.sure));

@@ -374,7 +374,7 @@ impl fmt::Display for Ground<'_> {
         match self {
             Self::Root => f.write_str("root may do everything on its host"),
             Self::AgentsUser => f.write_str("the user that the agent runs as may do everything"),
-            Self::Own => f.write_str("everyone may handle the own password, tokens and sessions"),
+            Self::Own => f.write_str("everyone may manage their own password, tokens and sessions"),
             Self::Granted(grant) => {
                 write!(f, "{} has the role {} on {}", grant.to, grant.role, grant.place)
             }
@@ -450,7 +450,7 @@ impl Refusal<'_> {
             }
             (Cause::Forbidden(grant), _) => {
                 let id = grant.id.map(|id| id.short()).unwrap_or_default();
-                format!("{} can end it: `peerage grant remove {id}`", self.grantors(&grant.place))
+                format!("{} can remove it: `peerage grant remove {id}`", self.grantors(&grant.place))
             }
             (Cause::Scope(_), _) if self.right.verb.area == Area::Secrets => {
                 "make a token with `--scope secrets`; scopes add up".to_owned()
@@ -589,7 +589,7 @@ impl fmt::Display for Refusal<'_> {
             Cause::TokenGone => return f.write_str("this token was revoked, or has expired"),
             Cause::Above(account, verb) => {
                 let name = &account.name.shown;
-                let why = "on /, so only users who have it, too, may handle that account";
+                let why = "on /, so only users who have it, too, may manage that account";
                 return write!(f, "you ({caller}) may not do this: {name} has {verb} {why}");
             }
             _ => {}

@@ -40,7 +40,7 @@ pub enum Grantee {
 
 /// A string that is not a valid grantee.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} names nobody")]
+#[error("{0:?} is not a user, group or token")]
 pub struct NoGrantee(String);
 
 impl FromStr for Grantee {

@@ -20,7 +20,7 @@ const ID_DIGITS: usize = 32;
 /// An invalid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} cannot be a name: take 1 to 64 letters, digits, '.', '_', '-', '+' or '@', the first a \
+    "{0:?} cannot be a name: use 1 to 64 letters, digits, '.', '_', '-', '+' or '@', the first a \
      letter or digit, and not 32 hexadecimal digits, which would be an id"
 )]
 pub struct BadName(pub String);

@@ -120,12 +120,12 @@ const RUN_MIN: usize = 3;
 pub enum Weak {
     /// It has too few characters.
     #[error(
-        "the password has {0} characters, and at least {PASSWORD_CHARS_MIN} are needed: take a few \
+        "the password has {0} characters, and at least {PASSWORD_CHARS_MIN} are needed: use a few \
          words that do not belong together"
     )]
     Short(usize),
     /// It has too many characters.
-    #[error("the password has {0} characters, and {PASSWORD_CHARS_MAX} are the most")]
+    #[error("the password has {0} characters, and the maximum is {PASSWORD_CHARS_MAX}")]
     Long(usize),
     /// It consists of predictable parts.
     #[error(

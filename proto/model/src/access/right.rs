@@ -81,7 +81,7 @@ pub struct Verb {
 
 /// An unknown verb name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("there is no right {0:?}; there are: {all}", all = Verb::ALL.map(|verb| verb.to_string()).join(", "))]
+#[error("there is no privilege {0:?}; there are: {all}", all = Verb::ALL.map(|verb| verb.to_string()).join(", "))]
 pub struct NoVerb(pub String);
 
 impl Verb {

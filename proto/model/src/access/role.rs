@@ -94,11 +94,11 @@ impl BuiltIn {
     pub const fn comment(self) -> &'static str {
         match self {
             Self::Inviter => "invites nodes; give it only to people who may be administrators",
-            Self::GuestOperator => "looks at guests, starts and stops them",
+            Self::GuestOperator => "views, starts and stops guests",
             Self::SettingsEditor => "reads and writes settings",
-            Self::Auditor => "looks at everything but secrets",
+            Self::Auditor => "views everything but secrets",
             Self::Operator => {
-                "does everything but secrets and rights; it invites nodes, as Inviter does"
+                "does everything but secrets and permissions; it invites nodes, as Inviter does"
             }
             Self::Administrator => "does everything",
         }

@@ -45,12 +45,12 @@ const SKEW_MAX: Duration = Duration::from_secs(120);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TicketError {
     /// The ticket is malformed or was altered.
-    #[error("you are not signed in: the ticket of your session is not whole")]
+    #[error("you are not signed in: your session ticket is damaged")]
     Altered,
     /// The ticket is dated in this node's future.
     #[error(
-        "this node's clock is more than two minutes behind that of the node which signed your ticket: \
-         `peerage status` tells more"
+        "this node's clock is more than two minutes behind that of the node which signed your \
+         ticket: see `peerage status`"
     )]
     Early,
     /// The idle timeout has passed.
@@ -64,20 +64,21 @@ pub enum TicketError {
     Ended,
     /// The node no longer knows the session, because its agent restarted.
     #[error(
-        "you were signed out, since the agent was started anew: `peerage ui` on the host makes another \
-         link"
+        "you were signed out, since the agent was restarted: `peerage ui` on the host makes \
+         another link"
     )]
     Forgotten,
     /// The ticket belongs to a local user of another host.
     #[error(
-        "you are not signed in here: this session is of a user of the host {0}, and holds there alone"
+        "you are not signed in here: this session belongs to a user of the host {0}, and is valid \
+         only there"
     )]
     OtherHost(String),
     /// The signing node is no longer a member.
     #[error("you were signed out: the node {0}, on which you signed in, is no member any more")]
     SignerGone(String),
     /// The ticket is for another cluster, or for one that this node has left.
-    #[error("you were signed out: this session is of another Data Center")]
+    #[error("you were signed out: this session belongs to another cluster")]
     Elsewhere,
     /// Its user was removed, disabled, or has expired.
     #[error("you were signed out: {0}")]

@@ -38,10 +38,10 @@ const USED: &str = "used_ms";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// The prefix is missing.
-    #[error("this is no token of peerage: it begins with {TOKEN_PREFIX}")]
+    #[error("this is not a peerage API token: it must start with {TOKEN_PREFIX}")]
     Foreign,
     /// A character is missing or wrong.
-    #[error("the token was not copied whole: its last letters do not fit the others")]
+    #[error("the token was not copied whole: its checksum does not match")]
     Altered,
 }
 

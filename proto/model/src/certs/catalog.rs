@@ -132,8 +132,8 @@ impl Catalog {
     /// A message if it is missing or invalid.
     pub fn authority(&self) -> Result<&Authority, String> {
         let ca =
-            self.ca.as_ref().ok_or("the Data Center has no CA: `peerage ca init` makes one")?;
-        ca.value.as_ref().map_err(|why| format!("the Data Center's CA cannot be used: {why}"))
+            self.ca.as_ref().ok_or("the cluster has no CA: `peerage ca init` makes one")?;
+        ca.value.as_ref().map_err(|why| format!("the cluster's CA cannot be used: {why}"))
     }
 
     /// Returns the record of a slot, or an empty one if none was written.

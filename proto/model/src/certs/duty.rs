@@ -171,7 +171,7 @@ impl<'f> Case<'f> {
                 return Ok(Source::Internal { generation, lifetime });
             }
             Issuer::Manual => {
-                return Err("nobody renews it: import a new one, or give it an account".to_owned());
+                return Err("it is not renewed automatically: import a new one, or give it an account".to_owned());
             }
         };
         let (said, plugin) = (catalog.account(account)?, catalog.plugin(name)?);

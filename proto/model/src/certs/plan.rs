@@ -120,6 +120,6 @@ fn cheaper(spec: &Spec) -> Option<String> {
         Shape::Node if !names.contains('{') => {
             format!("one shared certificate for {names} takes one order")
         }
-        _ => "the Data Center's own CA has no limits: see `peerage ca init`".to_owned(),
+        _ => "the cluster's internal CA has no limits: see `peerage ca init`".to_owned(),
     })
 }

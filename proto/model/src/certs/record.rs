@@ -95,7 +95,7 @@ pub struct Record {
 /// One field of a [`Record`], to be written.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "lowercase")]
-#[expect(missing_docs, reason = "each is told at its field of `Record`")]
+#[expect(missing_docs, reason = "each is documented at its field of `Record`")]
 pub enum Entry {
     Issued(Box<Issued>, Material),
     Next(Option<Key>, Material),

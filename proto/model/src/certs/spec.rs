@@ -159,13 +159,13 @@ impl Spec {
                 (true, None) => return Err(format!("a shared certificate cannot name {name}")),
                 (false, _) if permitted(&canonical(name)) => drop(names.insert(canonical(name))),
                 (false, _) => {
-                    return Err(format!("the Data Center's CA may not sign for {name}: {widen}"));
+                    return Err(format!("the cluster's CA may not sign for {name}: {widen}"));
                 }
             }
         }
         match names.len() {
             0 if authority.is_some() && !self.names.is_empty() => {
-                Err(format!("the Data Center's CA may sign for none of its names: {widen}"))
+                Err(format!("the cluster's CA may sign for none of its names: {widen}"))
             }
             0 => Err("it has no name: give it at least one".to_owned()),
             1..=NAMES_MAX => Ok(names.into_iter().collect()),

@@ -160,7 +160,8 @@ impl Marks {
         let mut edit = Edit::default();
         for tag in add.iter().chain(remove) {
             let field = Field::named(tag).ok().filter(|_| is_well_formed(tag)).ok_or_else(|| {
-                format!("\"{tag:.80}\" is no tag: use at most {TAG_BYTES_MAX} small letters, digits and _ - + .")
+                format!("\"{tag:.80}\" is not a valid tag: use at most {TAG_BYTES_MAX} lowercase \
+                     letters, digits and _ - + .")
             })?;
             match (has.contains(tag), remove.contains(tag)) {
                 (false, false) => drop(edit.set.insert(field, json!(true))),

@@ -117,7 +117,7 @@ impl Storage {
     /// A message that names the invalid field and its allowed values. It never quotes a password.
     pub fn layout(&self, id: &str, credentials: &Path) -> Result<Layout, String> {
         if !is_name(id) {
-            return Err(format!("{id:?} is no name of a storage"));
+            return Err(format!("{id:?} is not a valid storage name"));
         }
         let path = format!("/{}", plain("path", &self.path)?);
         let mount_point = match &self.source {
@@ -203,7 +203,8 @@ fn option(given: &str) -> Result<String, String> {
     match OPTIONS.split(' ').any(|known| known == name) && is_name(value) {
         true => Ok(given.to_owned()),
         false => Err(format!(
-            "settings cannot give the mount option {name:.40?} so: they take usual options, such as ro or vers=4.2"
+            "the mount option {name:.40?} is not allowed in this form: use common options, such as \
+             ro or vers=4.2"
         )),
     }
 }

@@ -149,7 +149,7 @@ impl Webhook {
     fn filled(&self, mut text: &str, values: &Values, room: &mut usize) -> Result<String, String> {
         let mut filled = String::new();
         while let Some((before, rest)) = text.split_once("{{") {
-            let (inner, rest) = rest.split_once("}}").ok_or("a {{ has no }} behind it")?;
+            let (inner, rest) = rest.split_once("}}").ok_or("a {{ has no matching }}")?;
             let (name, filter) = inner.split_once('|').unwrap_or((inner, ""));
             let name = name.trim();
             let value = match name.strip_prefix("secrets.") {

@@ -212,7 +212,7 @@ pub(super) fn described(kind: &Kind) -> Described {
         Kind::Choice(words) => (format!("one of {}", words.join(", ")), words[0].to_owned()),
         Kind::Switch => ("true or false".to_owned(), "true".to_owned()),
         Kind::Whole(least, i64::MAX) => {
-            (format!("a whole number from {least} on"), least.to_string())
+            (format!("a whole number of at least {least}"), least.to_string())
         }
         Kind::Whole(least, most) => {
             (format!("a whole number from {least} to {most}"), least.max(&1).to_string())
@@ -220,7 +220,7 @@ pub(super) fn described(kind: &Kind) -> Described {
         Kind::List(each) => {
             let each = described(each);
             (
-                format!("a list, each of it {}", each.expected),
+                format!("a list, each item {}", each.expected),
                 json!([plain(&each.example)]).to_string(),
             )
         }
@@ -236,7 +236,7 @@ pub(super) fn described(kind: &Kind) -> Described {
         Kind::Named(each) => {
             let each = described(each);
             let example = json!({ "name": plain(&each.example) }).to_string();
-            (format!("an object, each value of it {}", each.expected), example)
+            (format!("an object, each value {}", each.expected), example)
         }
         Kind::Document(section, _) => {
             (format!("the name of a document below {section}/"), "main".to_owned())

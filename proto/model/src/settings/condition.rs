@@ -49,6 +49,6 @@ impl TryFrom<String> for Condition {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        Self::read(&text).ok_or_else(|| format!("{text:.80} is no condition"))
+        Self::read(&text).ok_or_else(|| format!("{text:.80} is not a valid condition"))
     }
 }

@@ -78,7 +78,7 @@ pub(super) const FILE: &Form = &Form::new(
 );
 
 pub(super) const MODE: &Form = &Form::new(
-    "the mode of a file, as chmod takes it, without rights of its owner",
+    "a file mode as for chmod, without the setuid, setgid and sticky bits",
     "0640",
     |text| {
         let digits = text.strip_prefix('0').unwrap_or(text);
@@ -87,7 +87,7 @@ pub(super) const MODE: &Form = &Form::new(
 );
 
 pub(super) const SETTING: &Form =
-    &Form::new("the path of a document, or what its path begins with", "storage", |text| {
+    &Form::new("a document path or path prefix", "storage", |text| {
         Path::setting(text).is_ok()
     });
 
@@ -171,7 +171,7 @@ pub(super) const INTERFACE: &Form =
     });
 
 pub(super) const TAG: &Form =
-    &Form::new("a tag of small letters, digits and _ - + .", "prod", |text| {
+    &Form::new("a tag of lowercase letters, digits and _ - + .", "prod", |text| {
         text.starts_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
             && text
                 .chars()
@@ -179,7 +179,7 @@ pub(super) const TAG: &Form =
     });
 
 pub(super) const COLORS: &Form = &Form::new(
-    "a colour as six hexadecimal digits, and behind a colon one for its text",
+    "a color as six hexadecimal digits, optionally followed by a colon and the text color",
     "ff8000:000000",
     |text| {
         let is_color = |part: &str| part.len() == 6 && part.chars().all(|c| c.is_ascii_hexdigit());

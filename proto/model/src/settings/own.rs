@@ -125,7 +125,7 @@ fn check_schema(schema: &Value, place: &str, faults: &mut Vec<Fault>) {
             "format" => (value == "ipv4" || value == "ipv6", "ipv4 or ipv6", "\"ipv4\""),
             "const" => continue,
             note if NOTES.contains(&note) => continue,
-            _ => (false, "left out: only some keywords are taken", KEYWORDS),
+            _ => (false, "left out: only some keywords are supported", KEYWORDS),
         };
         if !fits {
             wrong(&at, value, expected, example);
@@ -340,7 +340,7 @@ mod tests {
             (json!({"$ref": "#"}), "json_schema.$ref"),
             (json!({"properties": {"a": {"allOf": [{}]}}}), "json_schema.properties.a.allOf"),
             (json!({"type": "nonsense"}), "must be a type of JSON"),
-            (json!({"pattern": "(a{1000}){1000}"}), "keywords are taken, for example type, enum"),
+            (json!({"pattern": "(a{1000}){1000}"}), "keywords are supported, for example type, enum"),
             (json!({"items": [{}]}), "must be a JSON Schema"),
             (json!({"enum": vec![0; 65]}), "1 to 64"),
             (json!({"required": vec!["a"; 65]}), "up to 64"),

@@ -38,10 +38,10 @@ pub enum Unfit {
     #[error(transparent)]
     Malformed(#[from] DecodeError),
     /// The message lists too many nodes, lists one twice, or belongs to another cluster.
-    #[error("it says {0}")]
+    #[error("it contains {0}")]
     Content(&'static str),
     /// A record is not signed by the node that it describes.
-    #[error("it has a word that its node did not sign")]
+    #[error("it contains a record that its node did not sign")]
     Unsigned,
 }
 
@@ -233,7 +233,7 @@ impl Book {
 
     fn answer(&mut self, now: Duration, from: NodeId, marks: &[Mark]) -> Result<Vec<u8>, Unfit> {
         if marks.len() > NAMED_MAX {
-            return Err(Unfit::Content("more than one node can know"));
+            return Err(Unfit::Content("too many nodes"));
         }
         let theirs: BTreeMap<Short, Moment> =
             marks.iter().map(|Mark(node, at)| (*node, *at)).collect();
@@ -266,7 +266,7 @@ impl Book {
             let node = word.node;
             if last >= Some(node) || word.datacenter != self.datacenter {
                 return Err(Unfit::Content(
-                    "two things of one node, or what is of another Data Center",
+                    "two records of one node, or a record from another cluster",
                 ));
             }
             last = Some(node);

@@ -91,7 +91,7 @@ pub enum Refused {
     #[error("the datagram names another sender or receiver")]
     Misattributed,
     /// A leave message has an invalid signature, or its forwarder exceeded the rate limit.
-    #[error("the goodbye is not signed by its node, or the peer brings too many")]
+    #[error("the leave message is not signed by its node, or the peer sends too many")]
     Unsigned,
     /// The datagram is from or about a node that is not, or not yet, in the roster.
     #[error("the roster names no such node")]

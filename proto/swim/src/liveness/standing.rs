@@ -124,7 +124,7 @@ impl Why {
             Self::Answered => "answered".into(),
             Self::Back { after, how } => {
                 let how = match how {
-                    Return::Restarted => "its agent started anew",
+                    Return::Restarted => "its agent restarted",
                     Return::CutOff => {
                         "same boot, so the network failed, not the host: it had missed this node, too"
                     }
@@ -144,7 +144,7 @@ impl Why {
                 format!("found by {}", name(by))
             }
             Self::Refused { tried } => format!("its port refused, and {}", tried.in_words(name)),
-            Self::Goodbye => "said goodbye".into(),
+            Self::Goodbye => "shut down gracefully".into(),
             Self::NeverHeard => "not heard from since this agent started".into(),
         }
     }
@@ -235,7 +235,7 @@ mod tests {
             ),
             (
                 Why::Back { after: Duration::ZERO, how: Return::Restarted },
-                "back before it was missed: its agent started anew",
+                "back before it was missed: its agent restarted",
             ),
         ] {
             assert_eq!(why.in_words(name), words);

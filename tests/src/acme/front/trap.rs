@@ -36,7 +36,7 @@ impl Trap {
     /// Waits until a request triggers the fault, and returns the client's address.
     #[track_caller]
     pub fn sprung(&self) -> IpAddr {
-        *eventually("a request meets the mishap", LATER, || self.0.victim.get().ok_or(&self.0))
+        *eventually("a request triggers the fault", LATER, || self.0.victim.get().ok_or(&self.0))
     }
 
     /// Ends the fault and forwards the held messages.

@@ -28,7 +28,7 @@ pub(crate) fn isolated(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
     write(agent);
     let bytes = (written_bytes(agent.pid()) - before) / f64::from(WRITES);
     cell("one isolated write: written to disk", format!("{bytes:.0} B"));
-    let syncs = syncs_of(agent).map_or("not told (no strace)".to_owned(), |syncs| {
+    let syncs = syncs_of(agent).map_or("not measured (no strace)".to_owned(), |syncs| {
         format!("{:.1}", f64::from(syncs) / f64::from(WRITES))
     });
     cell("one isolated write: fsyncs", syncs);

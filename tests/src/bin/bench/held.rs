@@ -87,7 +87,7 @@ fn written(
         while edits.peek().is_some() {
             let edits = edits.by_ref().take(together).collect();
             let actor = Actor { who: "root".into(), via: "socket".into() };
-            let (_, outputs) = replica.write_all(edits, actor, 1, now()).expect("there is room");
+            let (_, outputs) = replica.write_all(edits, actor, 1, now()).expect("the quota is not exceeded");
             replica.committed(&outputs.commit);
             stored.extend(outputs.commit.ops.into_iter().filter_map(|op| match op {
                 StoreOp::Put(change) => Some(change.bytes()),

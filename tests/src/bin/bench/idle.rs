@@ -69,7 +69,7 @@ pub(crate) fn idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, Strin
     cell("idle, per agent: of that in no file", memory(fleet, own_bytes));
     cell("idle, per agent: wake-ups", format!("{:.1}/s", quantile(&woken, 0.5)));
     let rate = match traffic.is_empty() {
-        true => "not told".to_owned(),
+        true => "not reported".to_owned(),
         false => format!("{:.0} B/s", quantile(&traffic, 0.5)),
     };
     cell("idle, per agent: network, in and out", rate);

@@ -70,7 +70,7 @@ struct Plan {
 fn main() {
     let plan = Plan::parse();
     if cfg!(debug_assertions) {
-        eprintln!("This is a debug build: its figures tell nothing about a release.");
+        eprintln!("This is a debug build: its results say nothing about a release build.");
     }
     let mut table = Table::new(&plan.nodes);
     let size = std::fs::metadata(binary::peerage()).map(|metadata| metadata.len()).unwrap_or(0);

@@ -121,7 +121,7 @@ fn following(agent: &Agent, token: &str, cell: &mut impl FnMut(&str, String)) {
                     let mut asking = secure(agent, Ipv4Addr::LOCALHOST).expect("it is taken in");
                     for page in some {
                         let mut piece = [0; 1024];
-                        assert!(page.read(&mut piece).expect("it is told") > 0);
+                        assert!(page.read(&mut piece).expect("an event arrives") > 0);
                         fetched(&mut asking, "/settings/storages/nas1", token);
                     }
                 });

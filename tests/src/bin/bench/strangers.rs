@@ -43,9 +43,9 @@ pub(crate) fn strangers(fleet: &mut Fleet, runs: usize, cell: &mut impl FnMut(&s
         drop(under_way);
         let ms = |time: Duration| format!("{:.0} ms", time.as_secs_f64() * 1e3);
         let name = format!("{attack:?} from {sources}").to_lowercase();
-        cell(&format!("strangers, {name}: one joins (slowest)"), ms(joined));
-        cell(&format!("strangers, {name}: a member is back (slowest)"), ms(back));
-        cell(&format!("strangers, {name}: memory (most)"), format!("+{:.1} MB", more / 1e6));
-        cell(&format!("strangers, {name}: connections"), connections.to_string());
+        cell(&format!("unauthenticated peers, {name}: one joins (slowest)"), ms(joined));
+        cell(&format!("unauthenticated peers, {name}: a member is back (slowest)"), ms(back));
+        cell(&format!("unauthenticated peers, {name}: memory (most)"), format!("+{:.1} MB", more / 1e6));
+        cell(&format!("unauthenticated peers, {name}: connections"), connections.to_string());
     }
 }

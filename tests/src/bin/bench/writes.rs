@@ -55,7 +55,7 @@ pub(crate) fn single(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
             let told = told.clone();
             scope.spawn(move || {
                 for _ in 0..SINGLE_WRITES {
-                    let event = watch.next(ONE_WRITE_BOUND).expect("each write is told");
+                    let event = watch.next(ONE_WRITE_BOUND).expect("each write produces an event");
                     let told = told.send((event.data["set"]["i"].as_u64(), Instant::now()));
                     told.expect("the bench waits for it");
                 }

@@ -191,7 +191,7 @@ impl Client for Asked {
     async fn watch(mut self, key: &str) -> Watch {
         let create = Some(Range { key: key.as_bytes().to_vec(), local: false });
         let answer = self.send("Watch/Watch", &WatchRequest { create }).await;
-        let body = answer.expect("it tells").into_body();
+        let body = answer.expect("the watch starts").into_body();
         Watch { _connection: self.0, body, pending: Vec::new(), take }
     }
 }

@@ -107,7 +107,7 @@ impl Client for Asked {
 
     async fn watch(mut self, key: &str) -> Watch {
         let request = request(Method::GET, &format!("watch?prefix={key}"), Vec::new());
-        let body = self.0.send(request).await.expect("it tells").into_body();
+        let body = self.0.send(request).await.expect("the watch starts").into_body();
         Watch { _connection: self.0, body, pending: Vec::new(), take }
     }
 }

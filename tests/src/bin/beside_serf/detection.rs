@@ -26,7 +26,7 @@ pub(crate) fn goodbye(side: &mut impl Side, runs: usize, figures: &mut Figures) 
         side.start(victim);
         all_present(side);
     }
-    figures.add("a goodbye, until all others know", Unit::Seconds, measured);
+    figures.add("a graceful leave, until all others know", Unit::Seconds, measured);
 }
 
 /// Measures detection of a killed agent in an idle cluster, a different one in each run.

@@ -191,7 +191,7 @@ impl Side for Serf {
 
     fn inbox(&mut self, host: usize) -> Box<dyn Inbox> {
         let mut rpc = Rpc::open(&self.hosts[host].network).expect("an agent answers");
-        rpc.follow_events().expect("an agent tells events");
+        rpc.follow_events().expect("the subscription starts");
         Box::new(Stream(rpc))
     }
 }

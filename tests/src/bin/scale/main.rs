@@ -40,7 +40,7 @@ struct Plan {
 fn main() {
     let plan = Plan::parse();
     if cfg!(debug_assertions) {
-        eprintln!("This is a debug build: its figures tell nothing about a release.");
+        eprintln!("This is a debug build: its results say nothing about a release build.");
     }
     if !plan.simulated.is_empty() {
         println!("{}", simulated::measure(&plan.simulated));

@@ -99,13 +99,13 @@ async fn run(size: usize, cell: &mut dyn FnMut(&str, String, Option<f64>)) {
     let per_node = |total: f64| total / size as f64 / WINDOW.as_secs_f64();
     let [messages, bytes] = [0, 1].map(|at| per_node(after[at] - before[at]));
     let cpu = per_node(cpu_after - cpu_before) * 1e6;
-    cell("idle: vitals messages per node and second", format!("{messages:.2}"), Some(messages));
-    cell("idle: vitals bytes per node and second", format!("{bytes:.0}"), Some(bytes));
-    cell("idle: CPU of vitals, µs per node and second", format!("{cpu:.0}"), Some(cpu));
+    cell("idle: node metadata messages per node and second", format!("{messages:.2}"), Some(messages));
+    cell("idle: node metadata bytes per node and second", format!("{bytes:.0}"), Some(bytes));
+    cell("idle: CPU of node metadata, µs per node and second", format!("{cpu:.0}"), Some(cpu));
     let circle = nodes[0].1.circle();
-    cell("vitals: other members in a node's circle", circle.to_string(), None);
+    cell("node metadata: other members in a node's peer subset", circle.to_string(), None);
     let longest = net.longest.load(Ordering::Relaxed) as f64;
-    cell("vitals: longest message, bytes", format!("{longest:.0}"), Some(longest));
+    cell("node metadata: longest message, bytes", format!("{longest:.0}"), Some(longest));
 
     let (teller, vitals) = &nodes[0];
     let told = tokio::time::Instant::now();
@@ -120,5 +120,5 @@ async fn run(size: usize, cell: &mut dyn FnMut(&str, String, Option<f64>)) {
     }
     let took = told.elapsed().as_secs_f64();
     let figure = if knowing < circle { "never".to_owned() } else { format!("{took:.1} s") };
-    cell("vitals: a new fact, until all of the circle know it", figure, Some(took));
+    cell("node metadata: a change, until the whole peer subset has it", figure, Some(took));
 }

@@ -10,9 +10,8 @@ const NODES: usize = 20;
 /// the end of each year.
 pub(crate) fn measure(years: usize) -> String {
     let mut table =
-        "| day | changes | journal, written anew | writers in the vector | closed writers \
-                     | a session where nothing differs | the largest change since |\n\
-                     |---:|---:|---:|---:|---:|---:|---:|\n"
+        "| day | changes | journal, compacted | writers in the vector | closed writers | a session \
+         where nothing differs | the largest change since |\n|---:|---:|---:|---:|---:|---:|---:|\n"
             .to_owned();
     let shown = [7, 30, 90, 150, 195, 239, 242];
     Years::new(NODES, 1).pass(years * 365, |day, years| {

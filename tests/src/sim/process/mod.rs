@@ -341,8 +341,8 @@ impl Process {
             let kept = (commit.first..=commit.last).map(|seq| Dot { writer, seq });
             let mut kept = kept.filter(|dot| replica.change(dot).is_some());
             let last = Dot { writer, seq: commit.last };
-            assert!(replica.knows(&last), "{change:?} is told early");
-            assert!(kept.all(|dot| self.told.contains(&dot)), "{change:?} is told alone");
+            assert!(replica.knows(&last), "{change:?} is published before its commit is complete");
+            assert!(kept.all(|dot| self.told.contains(&dot)), "{change:?} is published without the rest of its commit");
         }
     }
 

@@ -162,12 +162,12 @@ impl World {
             self.time_ms = time_ms;
             self.take(event)?;
         }
-        hold(Promise::AlwaysWritable, false, || "the world never comes to rest".into())
+        hold(Promise::AlwaysWritable, false, || "the simulation never becomes idle".into())
     }
 
     /// Clears all faults, then runs sync rounds until nothing changes.
     fn calm(&mut self) -> Result<(), Broken> {
-        self.note(format_args!("all trouble ends"));
+        self.note(format_args!("all faults end"));
         self.network = Network::default();
         for id in self.host_ids() {
             self.hosts[id.0].disk_fails = false;

@@ -120,7 +120,7 @@ fn history_has_yielded(id: HostId, process: &Process) -> Result<(), Broken> {
         |dot: &Dot| replica.vector().covers(dot) || replica.floor().has_closed(&dot.writer);
     let kept = history.filter(|(change, _)| is_seen(&change.dot)).count();
     hold(Promise::AlwaysWritable, kept == 0 || room.settings.total() <= room.limit, || {
-        format!("{id} keeps {kept} changes of history that nothing has room for: {room:?}")
+        format!("{id} keeps {kept} history changes beyond its quota: {room:?}")
     })
 }
 

@@ -85,7 +85,7 @@ fn an_answer_of_100_mb_or_of_nonsense_leaves_the_last_guests_with_their_age() {
     let agent = alone(&dockerd);
     shows(&agent, "web", |web| web["state"] == "running");
     let before = rss_bytes(agent.pid());
-    for (mood, words) in [(Mood::Flood, "longer than 16 MiB"), (Mood::Nonsense, "makes no sense")] {
+    for (mood, words) in [(Mood::Flood, "larger than 16 MiB"), (Mood::Nonsense, "cannot be parsed")] {
         dockerd.behave(mood);
         let engine = is(&agent, "failed");
         assert!(engine["message"].as_str().unwrap().contains(words), "{engine}");

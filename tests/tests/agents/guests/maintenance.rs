@@ -59,7 +59,7 @@ fn a_drain_that_the_death_of_the_agent_interrupts_is_told_so_and_loses_no_guest(
     dockerd.hold("b", false);
     fleet[1].restart();
 
-    until("it is told", LATER, || phase(&fleet[0]), |phase| phase == "incomplete");
+    until("it is reported", LATER, || phase(&fleet[0]), |phase| phase == "incomplete");
     shows(&fleet[1], "b", |b| b["state"] == "stopped");
     run(&fleet[1], "node drain pve-2").exits(0);
     run(&fleet[1], "node resume pve-2").exits(0);

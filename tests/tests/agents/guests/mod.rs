@@ -44,7 +44,7 @@ fn shows(agent: &Agent, name: &str, right: impl Fn(&Value) -> bool) -> Value {
 
 /// Returns a node's branch of the agent's tree.
 fn branch(agent: &Agent, node: &str) -> Value {
-    agent.client().get(&format!("tree?target=node:{node}")).expect("it tells")[0].clone()
+    agent.client().get(&format!("tree?target=node:{node}")).expect("it returns the tree")[0].clone()
 }
 
 /// Runs a CLI command line, split at spaces.

@@ -182,7 +182,7 @@ fn tags_choose_guests_and_nodes_in_lists_and_for_actions() {
     let (fleet, dockerd) = pair(&["web-1", "web-2", "db"]);
     run(&fleet[0], "guest tag name:web-* --add prod,edge").exits(0);
     run(&fleet[0], "guest tag pve-2/web-2 --remove edge").exits(0);
-    run(&fleet[0], "guest tag pve-2/db --add Prod").exits(2).says(&["is no tag"]);
+    run(&fleet[0], "guest tag pve-2/db --add Prod").exits(2).says(&["is not a valid tag"]);
     run(&fleet[0], "node tag pve-2 --add rack.1").exits(0);
     fleet.converged();
     assert_eq!(names(&guests(&fleet[1], "tag:edge node-tag:rack.1")), ["web-1"]);

@@ -48,7 +48,7 @@ north: 2 nodes, 3 guests
     run(&fleet[0], "who-has 192.0.2.77").exits(3);
     run(&fleet[0], "guests --state up").exits(2).says(&["running"]);
     let summary = || fleet[0].members()[1]["guests"].clone();
-    until("the vital tells the numbers", LATER, summary, |it| {
+    until("the node metadata has the counts", LATER, summary, |it| {
         it["containers"] == 3 && it["running"] == 2
     });
 }

@@ -59,7 +59,7 @@ fn several_guests_are_stopped_after_a_preview(browser: &Browser, dockerd: &Docke
     browser.click("[data-all=guest]");
     browser.shows("[data-count=guest]", "2");
     browser.click("button[value=stop]");
-    browser.shows("h1", "Stop 2 guests");
+    browser.shows("h1", "Shutdown 2 guests");
     looks_right(browser, "guests-preview");
     assert_eq!(dockerd.actions(), [""; 0]);
     browser.click("button[value=stop]");

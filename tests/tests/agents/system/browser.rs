@@ -69,7 +69,7 @@ fn two_fresh_hosts_become_one_data_center_by_clicking() {
     browser.is_content();
 
     browser.sign_in(&second);
-    browser.shows("h1", "pve-2 stands alone");
+    browser.shows("h1", "pve-2 is standalone");
     // Pasting the token submits it for inspection.
     browser.run(&format!(
         "const field = document.getElementById('token'); field.value = '{token}';
@@ -96,7 +96,7 @@ fn a_host_that_would_not_be_let_in_learns_why_before_it_joins() {
     let browser = Browser::before(&second);
     browser.type_into("#token", &token);
     browser.click("form[action='/join'] button");
-    let failing = browser.shows(".checks .failing", "The name is free");
+    let failing = browser.shows(".checks .failing", "The name is available");
     assert!(failing.contains("is taken by"), "{failing}");
     browser.fill("#name", "pve-2");
     browser.click(".foot .btn:not(.primary)");
@@ -221,12 +221,12 @@ fn a_change_elsewhere_shows_at_once_and_disturbs_nobody_who_types() {
     // input shows a warning.
     browser.fill("[id='field-share']", "round-9");
     fleet[1].set("storages/nas1", json!({"server": "192.0.2.55", "share": "theirs"}));
-    browser.shows(".overtaken", "Somebody has changed this field");
+    browser.shows(".overtaken", "This field was changed");
     let value = || browser.run("return document.getElementById('field-share').value");
     until("the untouched field follows", SOON, value, |value| value == "theirs");
     browser.click(".foot .btn.primary");
     let diff = browser.shows(".diff", "192.0.2.91-half");
-    assert!(diff.contains("192.0.2.55") && diff.contains("Somebody has changed"), "{diff}");
+    assert!(diff.contains("192.0.2.55") && diff.contains("This field was changed"), "{diff}");
     assert!(!diff.contains("share"), "{diff}");
     browser.is_content();
 }
@@ -281,13 +281,13 @@ fn a_node_that_is_gone_is_said_to_be_so_and_is_followed_again_when_it_is_back() 
     browser.sign_in_as(&fleet[0], "ada", PASSWORD);
     browser.shows("#live", "live");
     fleet[0].pause();
-    browser.shows_within(LATER, ".banner", "pve-1 does not answer");
-    browser.shows(".banner", "Go on with pve-2");
+    browser.shows_within(LATER, ".banner", "pve-1 is not responding");
+    browser.shows(".banner", "Continue on pve-2");
     browser.picture("lost-plain");
     fleet[0].resume();
     browser.shows_within(LATER, "#live", "live");
     fleet[0].kill();
-    browser.shows_within(LATER, ".banner", "pve-1 does not answer");
+    browser.shows_within(LATER, ".banner", "pve-1 is not responding");
     fleet[0].restart();
     fleet[1].set("dns", json!({"servers": 3}));
     browser.shows_within(LATER, "#live", "live");
@@ -330,7 +330,7 @@ fn who_may_only_look_finds_no_buttons_and_loses_the_page_with_the_right() {
     browser.open("/settings");
     browser.shows("main", "storages/nas1");
     fleet[1].cli(&["user", "disable", "ada"]).exits(0);
-    browser.shows_within(LATER, ".banner", "You are not signed in any more");
+    browser.shows_within(LATER, ".banner", "You are no longer signed in");
     browser.sign_in(&fleet[0]);
 }
 
@@ -341,7 +341,7 @@ fn an_administrator_sees_the_pages_as_another_user_and_changes_nothing_so() {
     browser.open("/permissions?user=ada&right=settings.modify&path=/settings/storages");
     browser.shows(".notice", "No.");
     browser.click("form[action='/eyes'] button");
-    browser.shows(".banner", "as ada sees them");
+    browser.shows(".banner", "as ada, in read-only mode");
     browser.open("/settings/storages/nas1");
     assert_eq!(browser.count("main form.panel button"), 0);
     browser.picture("as-ada-plain");
@@ -406,7 +406,7 @@ fn two_edits_that_contradict_each_other_are_settled_by_clicking() {
     // Typing another value selects it.
     browser.fill(".neither .mono", "192.0.2.93");
     browser.click(".foot .btn.primary");
-    browser.shows("main", "There is no conflict");
+    browser.shows("main", "There are no conflicts");
     let server = || fleet[1].fields("storages/nas1")["server"].clone();
     until("the new value is everywhere", SOON, server, |server| server == "192.0.2.93");
 }
@@ -516,14 +516,14 @@ fn an_account_is_registered_and_a_certificate_ordered_and_revoked_by_clicking() 
 
         browser.open("/acme/plugins");
         browser.type_into("[name='domain']", "shop.example.test\u{e007}");
-        browser.shows_within(LATER, ".notice", "usual proves shop.example.test");
+        browser.shows_within(LATER, ".notice", "usual can validate shop.example.test");
 
         browser.open("/edit-cert");
         browser.type_into("#name", "shop");
         browser.type_into("#field-names", "shop.example.test");
         browser.click("#field-shape [value='shared']");
         browser.click(".foot .btn.primary");
-        browser.shows("main", "New certificates of the domain example.test");
+        browser.shows("main", "New certificates per domain example.test");
         browser.picture("cert-plan-plain");
         browser.click("button[value='seen']");
         browser.shows_within(LATER, "#served", "2 of 2 nodes");

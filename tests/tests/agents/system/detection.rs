@@ -58,7 +58,7 @@ fn a_goodbye_reaches_all_of_ten_before_any_silence_does() {
     let started = Instant::now();
     assert!(leaver.stop().success());
     fleet.all_see("pve-7", &["down", "left"], SOON);
-    eprintln!("a goodbye was heard by all after {:?}", started.elapsed());
+    eprintln!("a leave message was received by all after {:?}", started.elapsed());
     verdicts.nobody_is_down(&fleet);
     assert_eq!(verdicts.of_kind("stopped").len(), NODES - 1, "{verdicts:#?}");
 }

@@ -77,7 +77,7 @@ fn a_member_to_which_nothing_large_gets_through_is_alive_and_shown_so_until_it_d
     verdicts.nobody_is_down(&fleet);
     let told = verdicts.of_kind("bulk");
     let of_first: Vec<_> = told.iter().filter(|one| one.by == "pve-1").collect();
-    assert_eq!(of_first.len(), 2, "it begins and ends under one word: {told:#?}");
+    assert_eq!(of_first.len(), 2, "one notice begins and ends: {told:#?}");
 }
 
 #[test]

@@ -67,7 +67,7 @@ fn a_node_whose_address_changes_while_it_runs_is_found_again() {
 
     let new = lab.addresses(2);
     for agent in fleet.iter() {
-        eventually(&format!("{} is told the new addresses", agent.name()), LATER, || {
+        eventually(&format!("{} learns the new addresses", agent.name()), LATER, || {
             let member = member(agent, "pve-3");
             let listed = member["addresses"].as_array().cloned().unwrap_or_default();
             let ips = listed.iter().filter_map(Value::as_str).map(ip_of).collect::<Vec<_>>();

@@ -273,7 +273,7 @@ impl World<'_> {
             let Some(said) = said.filter(|_| !busy) else { continue };
             let is_meant = |other: &usize| said.by.contains(&self.hosts[*other].id());
             let Some(helper) = self.members().into_iter().find(is_meant) else { continue };
-            self.note(format_args!("h{host} is told: {}", said.message));
+            self.note(format_args!("h{host} is rejected: {}", said.message));
             self.ask(helper, Ask::Invite { uses: Uses::Any });
             self.ask(host, Ask::Leave);
             self.lives[host].token = self.tokens.last().cloned();

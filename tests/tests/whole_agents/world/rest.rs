@@ -60,7 +60,7 @@ impl World<'_> {
             };
             since_ms = None;
             hold(Promise::AlwaysWritable, now_ms - begun_ms <= REST_MAX_MS, || {
-                format!("{REST_MAX_MS} ms after the end of all trouble {unrest}")
+                format!("{REST_MAX_MS} ms after the last fault {unrest}")
             })?;
         }
     }

@@ -298,7 +298,7 @@ impl World<'_> {
 
     /// Ends all faults.
     pub(super) fn heal(&mut self) {
-        self.note(format_args!("all trouble ends"));
+        self.note(format_args!("all faults end"));
         self.air.turn(0, 0);
         self.sim.set_max_message_latency(LATENCY_CALM);
         self.join_all();

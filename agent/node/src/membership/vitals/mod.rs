@@ -311,11 +311,11 @@ impl<M: Messages> Task<M> {
                 news
             }
             Err(Unfit::Malformed(newer @ DecodeError::Unknown(_))) => {
-                tracing::debug!(%from, %newer, "vitals of a peer were skipped");
+                tracing::debug!(%from, %newer, "node metadata of a peer was skipped");
                 false
             }
             Err(unfit) => {
-                tracing::warn!(%from, %unfit, "vitals of a peer were refused");
+                tracing::warn!(%from, %unfit, "node metadata of a peer was rejected");
                 false
             }
         }

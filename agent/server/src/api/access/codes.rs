@@ -36,8 +36,8 @@ fn may_begin(caller: &Caller, account: &Account) -> Answer<()> {
     if account.codes.is_none() || !is_own_session(caller, account) {
         return Ok(());
     }
-    let message = "you sign in with codes already";
-    Err(ApiError::new(ErrorCode::Refused, message).hint("end these codes first"))
+    let message = "TOTP is already enabled for your account";
+    Err(ApiError::new(ErrorCode::Refused, message).hint("disable TOTP first"))
 }
 
 impl Agent {
@@ -50,7 +50,7 @@ impl Agent {
     ) -> Answer<CodesOfUser> {
         let wrong = |message: &str| ApiError::new(ErrorCode::BadRequest, message);
         let key = CodeKey::read(key).ok_or_else(|| {
-            wrong("this is no key for codes").hint("ask without a key first: that makes one")
+            wrong("this is not a valid TOTP key").hint("send the request without a key first to generate one")
         })?;
         let code = request.code.take().unwrap_or_default();
         let shown = key.shown(&code, self.node.now().wall_ms).ok_or_else(|| {
@@ -100,7 +100,7 @@ impl Agent {
         let decide = |sight: &Sight<'_>, request: SetCodes| {
             let account = meant(sight.access, &request.user)?;
             let codes = account.codes.as_ref().ok_or_else(|| {
-                let message = format!("{} signs in without codes already", account.name.shown);
+                let message = format!("TOTP is already disabled for {}", account.name.shown);
                 ApiError::new(ErrorCode::Refused, message)
             })?;
             Ok(((), vec![(Subject::User(account.id).path(), codes.ending())]))

@@ -53,7 +53,7 @@ fn shown(grant: &Grant, policy: &Policy) -> api::Grant {
 fn grantee(text: &str, access: &Access, roster: &Roster) -> Answer<Grantee> {
     let wrong = || {
         let message =
-            format!("{:?} names nobody to grant to", text.chars().take(80).collect::<String>());
+            format!("{:?} is not a valid grantee", text.chars().take(80).collect::<String>());
         ApiError::new(ErrorCode::BadRequest, message).hint(
             "write user:NAME, group:NAME, token:NAME, or local:root, local:group, local:others, with \
              @NODE for one node",

@@ -97,7 +97,7 @@ fn check_nesting(sight: &Sight<'_>, id: GroupId, edits: &Edits) -> Answer<()> {
     }
     let name = after.name_of_group(&id);
     let message = format!(
-        "the group {name} would stand in itself, or more than {NESTING_MAX} groups one in the other"
+        "the group {name} would contain itself, or be nested more than {NESTING_MAX} levels deep"
     );
     Err(ApiError::new(ErrorCode::Refused, message)
         .hint("`peerage group list` shows which groups are in which"))
@@ -150,7 +150,7 @@ fn verbs(words: &[String]) -> Answer<Verbs> {
     let verbs: Result<Verbs, NoVerb> = words.iter().map(|word| word.parse::<Verb>()).collect();
     match verbs {
         Ok(verbs) if verbs.count() > 0 => Ok(verbs),
-        Ok(_) => Err(ApiError::new(ErrorCode::BadRequest, "a role needs a right at least")
+        Ok(_) => Err(ApiError::new(ErrorCode::BadRequest, "a role needs at least one privilege")
             .hint("such as settings.audit; `peerage role list` shows those of other roles")),
         Err(error) => Err(ApiError::new(ErrorCode::BadRequest, error.to_string())),
     }

@@ -44,13 +44,13 @@ impl Serve<GetSelf> for Agent {
 impl Serve<MakeLink> for Agent {
     async fn serve(&self, caller: &Caller, _: MakeLink) -> Answer<LinkMade> {
         let not_served = |why: &str| {
-            ApiError::new(ErrorCode::Refused, format!("this agent serves no pages: {why}"))
+            ApiError::new(ErrorCode::Refused, format!("this agent does not serve the web UI: {why}"))
         };
         let address = match &self.web {
             WebStanding::Serving { address, certificate } => {
                 certificate.current().await.map_err(|error| {
                     not_served(&error.to_string())
-                        .hint("mend what web_certificate and web_key name, and try again")
+                        .hint("fix the files that web_certificate and web_key point to, and try again")
                 })?;
                 *address
             }
@@ -64,7 +64,7 @@ impl Serve<MakeLink> for Agent {
             }
         };
         let (secret, expires_ms) = self.sign_in.make_link(caller).ok_or_else(|| {
-            let message = "a sign-in link is for whoever asks on the host itself";
+            let message = "a sign-in link can only be requested on the host itself";
             ApiError::new(ErrorCode::Refused, message).hint("run `peerage ui` on the host")
         })?;
         let mut hosts: Vec<String> = match address.ip().is_unspecified() {

@@ -139,7 +139,7 @@ pub(super) fn keeps_forbids(sight: &Sight<'_>, subject: Subject) -> Answer<()> {
     let Some(forbid) = sight.access.forbids_of(subject).next() else { return Ok(()) };
     let told = forbid.told(sight.access, &sight.policy.roster);
     let id = forbid.id.map(|id| id.short()).unwrap_or_default();
-    let message = format!("a forbid goes by it, and is to be ended first: {told}");
+    let message = format!("a deny rule depends on it and must be removed first: {told}");
     let hint = format!("if that is meant: `peerage grant remove {id}`");
     Err(ApiError::new(ErrorCode::Refused, message).hint(hint))
 }

@@ -18,7 +18,7 @@ use crate::api::failure::{member, not_written};
 use crate::api::{Agent, Answer, List, Serve};
 
 /// Hint for when the CA does not respond after a key has been committed.
-const GOES_ON: &str = "the nodes go on trying: `peerage acme account list` tells how it stands";
+const GOES_ON: &str = "the nodes keep retrying: `peerage acme account list` shows the status";
 
 impl Serve<ListAccounts> for Agent {
     async fn serve(&self, caller: &Caller, _: ListAccounts) -> Answer<List<AcmeAccount>> {

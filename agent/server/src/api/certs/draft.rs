@@ -110,7 +110,7 @@ impl Draft {
         let mut others = fleet.catalog.specs.iter().filter(|(other, _)| &***other != name);
         // The caller may not be allowed to know the name of the other one.
         if others.any(|(_, it)| it.value.as_ref().is_ok_and(clashes)) {
-            return Err("another certificate uses that folder: give each its own".to_owned());
+            return Err("another certificate uses that directory: give each its own".to_owned());
         }
         let slots = Catalog::slots(name, spec, roster);
         let cases = slots.iter().filter_map(|slot| fleet.case_with(slot, spec));

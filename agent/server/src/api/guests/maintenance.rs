@@ -110,7 +110,8 @@ impl Agent {
             may(Verb::POWER, step).map_err(|error| match may_see(step) {
                 true => error,
                 false => ApiError::new(ErrorCode::Forbidden, format!("that takes guest.power on all guests of {node}"))
-                    .hint(format!("have the role GuestOperator granted on /nodes/{node}, or only set or take the mark")),
+                    .hint(format!("have the role GuestOperator granted on /nodes/{node}, or only set or \
+                         clear the maintenance mark")),
             })?;
         }
         plan.steps.retain(|step| is_planned(step) || may_see(step));
@@ -128,7 +129,7 @@ impl Agent {
         body.as_object_mut().map(|fields| fields.remove("node"));
         let there = self.reach(caller, node).await.map_err(|error| match error.code {
             ErrorCode::NodeUnreachable => {
-                error.hint("--mark-only sets or takes the mark without the node")
+                error.hint("--mark-only sets or clears the maintenance mark without contacting the node")
             }
             _ => error,
         });

@@ -180,7 +180,7 @@ impl Agent {
 pub(super) fn checked(timeout: Option<Span>) -> Answer<Option<Duration>> {
     match timeout.map(Span::duration) {
         Some(timeout) if timeout < Duration::from_secs(1) || timeout > DEADLINE_MAX => {
-            Err(ApiError::new(ErrorCode::BadRequest, "a guest is given from 1s to 1h"))
+            Err(ApiError::new(ErrorCode::BadRequest, "the timeout for a guest must be between 1s and 1h"))
         }
         timeout => Ok(timeout),
     }

@@ -11,7 +11,7 @@ pub(super) const ACCOUNTS: Section = Section {
         Rule::new(
             "directory",
             Kind::Text(URL),
-            "The directory of the authority",
+            "The ACME directory URL of the CA",
             "憑證機構的目錄網址",
         )
         .required()
@@ -19,33 +19,33 @@ pub(super) const ACCOUNTS: Section = Section {
         Rule::new(
             "contact",
             Kind::List(&Kind::Text(EMAIL)),
-            "Whom the authority writes to",
+            "Contact e-mail addresses",
             "聯絡信箱",
         ),
-        Rule::new("tos_url", Kind::Text(URL), "The terms that were agreed to", "已同意的服務條款"),
+        Rule::new("tos_url", Kind::Text(URL), "The accepted terms of service", "已同意的服務條款"),
         Rule::new(
             "eab-kid",
             Kind::Text(LINE),
-            "The id of the account at the authority, where it asks for one",
+            "The key ID for external account binding, if the CA requires it",
             "外部帳戶識別碼",
         ),
         Rule::new(
             "eab-hmac-key",
             Kind::Text(SECRET),
-            "The key that belongs to that id",
+            "The HMAC key for external account binding",
             "外部帳戶金鑰",
         )
         .secret(),
         Rule::new(
             "ca",
             Kind::Text(CERTIFICATES),
-            "The roots that the authority's server is verified with",
+            "The root certificates that verify the CA's server",
             "驗證憑證機構伺服器所用的根憑證",
         ),
         Rule::new(
             "limits",
             Kind::Choice(&["letsencrypt", "none"]),
-            "The rate limits to keep to; by the directory where it is missing",
+            "The rate limits to observe; derived from the directory URL if unset",
             "遵守的速率限制；未設定時依目錄網址而定",
         ),
         Rule::new(
@@ -65,7 +65,7 @@ pub(super) const ACCOUNTS: Section = Section {
         Rule::new(
             "url",
             Kind::Text(URL),
-            "The account at the authority; peerage writes it",
+            "The account URL; peerage writes it",
             "帳戶網址；由 peerage 寫入",
         ),
         Rule::new(
@@ -91,27 +91,27 @@ pub(super) const PLUGINS: Section = Section {
         Rule::new(
             "self-check",
             Kind::Choice(&["warn", "require", "off"]),
-            "Whether the pre-flight must pass before the authority is asked",
+            "Whether the self-check must pass before validation is requested",
             "詢問憑證機構前是否須通過預檢",
         )
         .or("warn"),
         Rule::new(
             "self-check-timeout",
             Kind::Whole(0, 3600),
-            "For how long the pre-flight is repeated, in seconds",
+            "How long the self-check is retried, in seconds",
             "預檢重試的秒數",
         )
         .or("60"),
         Rule::new(
             "resolvers",
             Kind::List(&Kind::Text(SOCKET)),
-            "The recursive name servers; those of the host where it is missing",
+            "The recursive name servers; the host's if unset",
             "遞迴名稱伺服器；未設定時使用主機的設定",
         ),
         Rule::new(
             "nameservers",
             Kind::List(&Kind::Text(SOCKET)),
-            "The authoritative name servers; by NS records where it is missing",
+            "The authoritative name servers; taken from NS records if unset",
             "權威名稱伺服器；未設定時依 NS 記錄",
         ),
         NODES,
@@ -122,23 +122,23 @@ pub(super) const PLUGINS: Section = Section {
 };
 
 const TYPES: &[Type] = &[
-    of_type("standalone", "An answer on port 80 of the node", "由節點的連接埠 80 回應", &[HTTP]),
+    of_type("standalone", "Respond on port 80 of the node", "由節點的連接埠 80 回應", &[HTTP]),
     of_type(
         "webroot",
         "A file that a web server serves",
         "由網頁伺服器提供的檔案",
         &[WEBROOT, HTTP],
     ),
-    of_type("proxy", "An answer behind a proxy", "在代理伺服器後方回應", &[PROXY, HTTP]),
+    of_type("proxy", "Respond behind a reverse proxy", "在代理伺服器後方回應", &[PROXY, HTTP]),
     of_type(
         "rfc2136",
-        "A record in DNS, by a dynamic update",
+        "A DNS record, set by a dynamic update",
         "以動態更新寫入 DNS 記錄",
         &[RFC2136],
     ),
     of_type(
         "exec",
-        "A record in DNS, by a hook on the host",
+        "A DNS record, set by a hook on the host",
         "由主機上的命令寫入 DNS 記錄",
         &[EXEC],
     ),
@@ -151,21 +151,21 @@ const TYPES: &[Type] = &[
 ];
 
 const HTTP: &[Rule] =
-    &[Rule::new("port", PORT, "The port at which the authority asks", "憑證機構連線的連接埠")
+    &[Rule::new("port", PORT, "The port that the CA connects to", "憑證機構連線的連接埠")
         .or("80")];
 
 const WEBROOT: &[Rule] = &[Rule::new(
     "path",
     Kind::Text(FOLDER),
-    "The folder above .well-known; hands.toml must list it",
-    "位於 .well-known 上層的資料夾；須列於 hands.toml",
+    "The directory that contains .well-known; helper.toml must list it",
+    "位於 .well-known 上層的資料夾；須列於 helper.toml",
 )
 .required()];
 
 const PROXY: &[Rule] = &[Rule::new(
     "listen",
     Kind::Text(SOCKET),
-    "Where the proxy passes the requests to",
+    "The address that the proxy forwards requests to",
     "代理伺服器轉送請求的位址",
 )
 .or("127.0.0.1:4780")];
@@ -192,8 +192,8 @@ const EXEC: &[Rule] = &[
     Rule::new(
         "run",
         Kind::Text(ID),
-        "The hook, by its name in hands.toml",
-        "命令；hands.toml 中的名稱",
+        "The hook, by its name in helper.toml",
+        "命令；helper.toml 中的名稱",
     )
     .required(),
     DATA,
@@ -205,8 +205,8 @@ const DNS: &[Rule] = &[
     Rule::new(
         "api",
         Kind::Text(LINE),
-        "The provider: the name of a hook in hands.toml",
-        "服務商；即 hands.toml 中的名稱",
+        "The provider: the name of a hook in helper.toml",
+        "服務商；即 helper.toml 中的名稱",
     )
     .required(),
     DATA,
@@ -217,7 +217,7 @@ const DNS: &[Rule] = &[
 const DATA: Rule = Rule::new(
     "data",
     Kind::Named(&Kind::Text(SECRET)),
-    "What the provider asks for, such as a token",
+    "Data that the provider requires, such as a token",
     "服務商所需的資料，例如權杖",
 )
 .secret();
@@ -225,14 +225,14 @@ const DATA: Rule = Rule::new(
 const ALIAS: Rule = Rule::new(
     "alias",
     Kind::Text(HOST),
-    "The domain that takes the records; CNAMEs are followed without it",
+    "The alias domain for the records; CNAMEs are followed if unset",
     "寫入記錄的網域；未設定時依 CNAME",
 );
 
 const DELAY: Rule = Rule::new(
     "validation-delay",
     Kind::Whole(0, 172_800),
-    "How long to wait before the authority looks, in seconds",
+    "Delay before validation is requested, in seconds",
     "驗證前等待的秒數",
 )
 .or("0");

@@ -34,22 +34,22 @@ pub(super) const CERTS: Section = Section {
         Rule::new(
             "folder",
             Kind::Text(CERT_FOLDER),
-            "The folder for its files; hands.toml must allow secrets there",
-            "存放檔案的資料夾；須經 hands.toml 允許存放機密",
+            "The directory for its files; helper.toml must allow secrets there",
+            "存放檔案的資料夾；須經 helper.toml 允許存放機密",
         ),
         Rule::new(
             "owner",
             Kind::Text(LINE),
-            "The user of the files; root where it is missing",
+            "The owner of the files; root if unset",
             "檔案擁有者；未設定時為 root",
         ),
         Rule::new(
             "group",
             Kind::Text(LINE),
-            "The group of the files; root where it is missing",
+            "The group of the files; root if unset",
             "檔案群組；未設定時為 root",
         ),
-        Rule::new("mode", Kind::Text(MODE), "Who may read the key", "金鑰檔案的權限").or("0600"),
+        Rule::new("mode", Kind::Text(MODE), "The file mode of the key", "金鑰檔案的權限").or("0600"),
         Rule::new(
             "adopt",
             Kind::Switch,
@@ -60,8 +60,8 @@ pub(super) const CERTS: Section = Section {
         Rule::new(
             "reload",
             Kind::Text(COMMAND),
-            "The command that loads new files, by its name in hands.toml",
-            "載入新檔案的命令；hands.toml 中的名稱",
+            "The command that loads new files, by its name in helper.toml",
+            "載入新檔案的命令；helper.toml 中的名稱",
         ),
         Rule::new(
             "check",
@@ -72,21 +72,21 @@ pub(super) const CERTS: Section = Section {
         Rule::new(
             "web",
             Kind::Switch,
-            "Whether the pages of its nodes use it",
+            "Whether the web UI of its nodes uses it",
             "節點的網頁是否使用此憑證",
         )
         .or("false"),
         Rule::new(
             "takeover",
             Kind::Whole(1, 86_400),
-            "After how many seconds another node goes on for one that is down",
+            "Seconds until another node takes over from an offline node",
             "節點離線多少秒後由其他節點接手",
         )
         .or("120"),
         Rule::new(
             "retry",
             Kind::Whole(1, 86_400),
-            "The wait after a failure, in seconds; it grows tenfold each time",
+            "The retry delay after a failure, in seconds; it grows tenfold each time",
             "失敗後等待的秒數；每次增為十倍",
         )
         .or("60"),
@@ -94,10 +94,10 @@ pub(super) const CERTS: Section = Section {
         COMMENT,
     ],
     types: &[
-        of_type("acme", "From an authority that speaks ACME", "由 ACME 憑證機構簽發", &[ACME]),
+        of_type("acme", "Issued by an ACME CA", "由 ACME 憑證機構簽發", &[ACME]),
         of_type(
             "internal",
-            "From the Data Center's own authority",
+            "Issued by the internal CA",
             "由資料中心的憑證機構簽發",
             &[INTERNAL],
         ),
@@ -127,12 +127,12 @@ const INTERNAL: &[Rule] = &[Rule::new(
 pub(super) const CA: Section = Section {
     name: "ca",
     help: help(
-        "The Data Center's own authority; `peerage ca` writes it",
+        "The cluster's internal CA; `peerage ca` writes it",
         "資料中心的憑證機構；由 `peerage ca` 寫入",
     ),
     id: None,
     fields: &[
-        Rule::new("certificate", Kind::Text(CERTIFICATES), "The root", "根憑證").required(),
+        Rule::new("certificate", Kind::Text(CERTIFICATES), "The root certificate", "根憑證").required(),
         Rule::new("key", Kind::Text(SECRET), "Its key", "根憑證的金鑰").required().secret(),
         Rule::new(
             "next-certificate",
@@ -157,7 +157,7 @@ pub(super) const CA: Section = Section {
         Rule::new(
             "next-permitted",
             Kind::List(&Kind::Text(SUBTREE)),
-            "Those of the new root",
+            "The domains and networks that the new root may sign for",
             "新根憑證可簽署的網域與網路",
         ),
         COMMENT,

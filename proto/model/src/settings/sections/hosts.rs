@@ -14,33 +14,33 @@ pub(super) const HOSTS: Section = Section {
         Rule::new(
             "members",
             Kind::Switch,
-            "Name the members with the addresses that they have now",
+            "List the members with their current addresses",
             "列出成員目前的位址",
         )
         .or("true"),
         Rule::new(
             "domain",
             Kind::Text(HOST),
-            "A domain behind the names of the members",
+            "The domain appended to the members' names",
             "成員名稱之後的網域",
         ),
         Rule::new(
             "entries",
             Kind::Named(&Kind::List(&Kind::Text(IP))),
-            "Further names, each with its addresses",
+            "Additional names, each with its addresses",
             "其他名稱與其位址",
         ),
         Rule::new(
             "known-hosts",
             Kind::Switch,
-            "Tell SSH the host keys of the members",
+            "Add the members' host keys to SSH's known hosts",
             "將成員的主機金鑰提供給 SSH",
         )
         .or("false"),
         Rule::new(
             "nftables",
             Kind::Switch,
-            "Keep the addresses of the members in sets of nftables",
+            "Keep the members' addresses in nftables sets",
             "將成員的位址放入 nftables 集合",
         )
         .or("false"),
@@ -53,19 +53,19 @@ pub(super) const HOSTS: Section = Section {
 
 pub(super) const TIME: Section = Section {
     name: "time",
-    help: help("The servers that tell the time, and the time zone", "時間伺服器與時區"),
+    help: help("NTP servers and the time zone", "時間伺服器與時區"),
     id: None,
     fields: &[
         Rule::new(
             "servers",
             Kind::List(&Kind::Text(HOST)),
-            "The servers that tell the time (NTP)",
+            "The NTP servers",
             "時間伺服器（NTP）",
         ),
         Rule::new(
             "fallback",
             Kind::List(&Kind::Text(HOST)),
-            "The servers where none of these answers",
+            "The fallback NTP servers",
             "備用的時間伺服器",
         ),
         Rule::new("zone", Kind::Text(TIME_ZONE), "The time zone", "時區"),

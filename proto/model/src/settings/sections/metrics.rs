@@ -5,7 +5,7 @@ use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, help, of_t
 
 pub(super) const METRICS: Section = Section {
     name: "metrics",
-    help: help("Where the metrics of the Data Center are sent", "資料中心指標的傳送目標"),
+    help: help("Servers that receive the cluster's metrics", "資料中心指標的傳送目標"),
     id: Some(ID),
     fields: &[
         Rule::new(
@@ -27,7 +27,7 @@ const TYPES: &[Type] = &[
     of_type("influxdb", "An InfluxDB server", "InfluxDB 伺服器", &[SERVER, INFLUXDB]),
     of_type(
         "opentelemetry",
-        "A collector of OpenTelemetry",
+        "An OpenTelemetry collector",
         "OpenTelemetry 收集器",
         &[SERVER, OPENTELEMETRY],
     ),
@@ -41,21 +41,21 @@ const GRAPHITE: &[Rule] = &[
     Rule::new(
         "path",
         Kind::Text(LINE),
-        "What the names of the metrics begin with",
+        "The prefix of the metric names",
         "指標名稱的開頭",
     )
     .or("peerage"),
     Rule::new(
         "timeout",
         Kind::Whole(1, 600),
-        "How long a connection may take, in seconds",
+        "The connection timeout, in seconds",
         "連線逾時（秒）",
     )
     .or("1"),
     Rule::new(
         "mtu",
         Kind::Whole(512, 65_536),
-        "The largest packet by UDP, in bytes",
+        "The maximum UDP packet size, in bytes",
         "UDP 最大封包（位元組）",
     )
     .or("1500"),
@@ -86,11 +86,11 @@ const OPENTELEMETRY: &[Rule] = &[
     Rule::new(
         "otel-timeout",
         Kind::Whole(1, 10),
-        "How long a request may take, in seconds",
+        "The request timeout, in seconds",
         "請求逾時（秒）",
     )
     .or("5"),
-    Rule::new("otel-headers", Kind::Named(&Kind::Text(SECRET)), "Further headers", "其他標頭")
+    Rule::new("otel-headers", Kind::Named(&Kind::Text(SECRET)), "Additional headers", "其他標頭")
         .secret(),
     Rule::new(
         "otel-compression",

@@ -45,16 +45,16 @@ const fn of_type(
     Type { name, help: help(english, chinese), fields }
 }
 
-const COMMENT: Rule = Rule::new("comment", Kind::Text(LINE), "A note for people", "給人看的備註");
+const COMMENT: Rule = Rule::new("comment", Kind::Text(LINE), "An optional comment", "給人看的備註");
 
 const DISABLE: Rule =
-    Rule::new("disable", Kind::Switch, "Do not use it now, but keep its settings", "保留但不使用")
+    Rule::new("disable", Kind::Switch, "Disable it, but keep its settings", "保留但不使用")
         .or("false");
 
 const NODES: Rule = Rule::new(
     "nodes",
     Kind::List(&Kind::Node),
-    "The nodes that use it; all where the field is missing",
+    "The nodes that use it; all nodes if unset",
     "使用它的節點；未設定時為所有節點",
 );
 

@@ -24,7 +24,7 @@ const VLAN: Kind = Kind::Whole(1, 4094);
 const VNI: Kind = Kind::Whole(1, 16_777_215);
 
 const TYPES: &[Type] = &[
-    of_type("bond", "Several interfaces as one", "將多個介面合而為一", &[INTERFACES, BOND]),
+    of_type("bond", "A bond of several interfaces", "將多個介面合而為一", &[INTERFACES, BOND]),
     of_type(
         "bridge",
         "A bridge to which guests are connected",
@@ -39,12 +39,12 @@ const TYPES: &[Type] = &[
         &[ZONE, EVPN],
     ),
     of_type("qinq", "A zone of VLANs in a VLAN", "VLAN 中的 VLAN 區域", &[ZONE, BRIDGED, QINQ]),
-    of_type("simple", "A zone on each node by itself", "各節點獨立的區域", &[ZONE, SIMPLE]),
-    of_type("subnet", "The addresses of a network", "虛擬網路的位址", &[SUBNET]),
+    of_type("simple", "An isolated zone on each node", "各節點獨立的區域", &[ZONE, SIMPLE]),
+    of_type("subnet", "A subnet of a virtual network", "虛擬網路的位址", &[SUBNET]),
     of_type("vlan", "A zone of VLANs on a bridge", "橋接器上的 VLAN 區域", &[ZONE, BRIDGED]),
     of_type(
         "vlan-interface",
-        "An interface in a VLAN",
+        "A VLAN interface",
         "VLAN 中的介面",
         &[INTERFACES, VLAN_INTERFACE],
     ),
@@ -53,12 +53,12 @@ const TYPES: &[Type] = &[
 ];
 
 const ZONE: &[Rule] =
-    &[Rule::new("mtu", MTU, "The largest packet, in bytes", "最大封包（位元組）")];
+    &[Rule::new("mtu", MTU, "The MTU, in bytes", "最大封包（位元組）")];
 
 const MTU: Kind = Kind::Whole(1280, 65_520);
 
 const SIMPLE: &[Rule] =
-    &[Rule::new("dhcp", Kind::Switch, "Give addresses by DHCP", "以 DHCP 分配位址").or("false")];
+    &[Rule::new("dhcp", Kind::Switch, "Assign addresses by DHCP", "以 DHCP 分配位址").or("false")];
 
 const BRIDGED: &[Rule] =
     &[Rule::new("bridge", Kind::Text(INTERFACE), "The bridge on each node", "各節點的橋接器")
@@ -79,32 +79,32 @@ const VXLAN: &[Rule] = &[
     Rule::new(
         "peers",
         Kind::List(&Kind::Text(HOST)),
-        "The other ends of the tunnels; all nodes where it is missing",
+        "The tunnel peers; all nodes if unset",
         "通道另一端；未設定時為所有節點",
     ),
     Rule::new("vxlan-port", PORT, "The UDP port", "UDP 連接埠").or("4789"),
 ];
 
 const EVPN: &[Rule] = &[
-    Rule::new("vrf-vxlan", VNI, "The number of the routed network", "路由網路的編號").required(),
+    Rule::new("vrf-vxlan", VNI, "The VXLAN ID of the VRF", "路由網路的編號").required(),
     Rule::new(
         "asn",
         Kind::Whole(1, 4_294_967_295),
-        "The number of the autonomous system",
+        "The autonomous system number",
         "自治系統編號",
     )
     .required(),
     Rule::new(
         "peers",
         Kind::List(&Kind::Text(HOST)),
-        "The routers to talk to; all nodes where it is missing",
+        "The BGP peers; all nodes if unset",
         "對接的路由器；未設定時為所有節點",
     ),
 ];
 
 const VNET: &[Rule] = &[
     Rule::new("zone", Kind::Document("network", ZONES), "The zone", "區域").required(),
-    Rule::new("tag", VNI, "The number of its VLAN or VXLAN", "VLAN 或 VXLAN 編號"),
+    Rule::new("tag", VNI, "Its VLAN or VXLAN ID", "VLAN 或 VXLAN 編號"),
     Rule::new("alias", Kind::Text(LINE), "Another name", "別名"),
     Rule::new(
         "vlanaware",
@@ -124,20 +124,20 @@ const SUBNET: &[Rule] = &[
     Rule::new(
         "snat",
         Kind::Switch,
-        "Guests reach other networks by the address of their node",
+        "Use source NAT to the node's address for traffic to other networks",
         "以節點位址連往其他網路",
     )
     .or("false"),
     Rule::new(
         "dhcp-range",
         Kind::List(&Kind::Group(RANGE)),
-        "The addresses that DHCP gives",
+        "The DHCP address ranges",
         "DHCP 分配的位址",
     ),
     Rule::new(
         "dhcp-dns-server",
         Kind::Text(IP),
-        "The DNS server that DHCP names",
+        "The DNS server announced by DHCP",
         "DHCP 指定的 DNS 伺服器",
     ),
 ];
@@ -152,7 +152,7 @@ const INTERFACES: &[Rule] = &[
     Rule::new("cidr6", Kind::Text(ADDRESS_IN_NETWORK), "Its IPv6 address", "IPv6 位址"),
     Rule::new("gateway", Kind::Text(IP), "The IPv4 gateway", "IPv4 閘道"),
     Rule::new("gateway6", Kind::Text(IP), "The IPv6 gateway", "IPv6 閘道"),
-    Rule::new("mtu", MTU, "The largest packet, in bytes", "最大封包（位元組）"),
+    Rule::new("mtu", MTU, "The MTU, in bytes", "最大封包（位元組）"),
     Rule::new("autostart", Kind::Switch, "Bring it up when the host starts", "開機時啟用")
         .or("true"),
 ];
@@ -174,7 +174,7 @@ const BRIDGE: &[Rule] = &[
     Rule::new(
         "bridge_vids",
         Kind::Text(LINE),
-        "The VLANs that it lets through, such as 2-4094",
+        "The allowed VLANs, such as 2-4094",
         "允許通過的 VLAN，例如 2-4094",
     )
     .or("2-4094"),
@@ -184,7 +184,7 @@ const BOND: &[Rule] = &[
     Rule::new(
         "slaves",
         Kind::List(&Kind::Text(INTERFACE)),
-        "The interfaces that it joins",
+        "The bonded interfaces",
         "合併的介面",
     )
     .required(),
@@ -199,27 +199,27 @@ const BOND: &[Rule] = &[
             "balance-tlb",
             "balance-alb",
         ]),
-        "How the traffic is shared",
+        "The bonding mode",
         "流量分配方式",
     )
     .or("balance-rr"),
     Rule::new(
         "bond-primary",
         Kind::Text(INTERFACE),
-        "The interface that is used first",
+        "The primary interface",
         "優先使用的介面",
     ),
     Rule::new(
         "bond_xmit_hash_policy",
         Kind::Choice(&["layer2", "layer2+3", "layer3+4"]),
-        "What decides the interface of a packet",
+        "The transmit hash policy",
         "決定封包介面的依據",
     )
     .or("layer2"),
 ];
 
 const VLAN_INTERFACE: &[Rule] = &[
-    Rule::new("vlan-raw-device", Kind::Text(INTERFACE), "The interface below it", "下層介面")
+    Rule::new("vlan-raw-device", Kind::Text(INTERFACE), "The underlying interface", "下層介面")
         .required(),
     Rule::new("vlan-id", VLAN, "The VLAN", "VLAN 編號").required(),
 ];

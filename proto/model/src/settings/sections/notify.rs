@@ -5,7 +5,7 @@ use super::{COMMENT, DISABLE, Kind, PORT, Rule, Section, Type, help, of_type};
 
 pub(super) const NOTIFY: Section = Section {
     name: "notify",
-    help: help("Where notifications are sent, and which of them", "通知的傳送目標與條件"),
+    help: help("Notification targets and matchers", "通知的傳送目標與條件"),
     id: Some(ID),
     fields: &[DISABLE, COMMENT],
     types: TYPES,
@@ -23,23 +23,23 @@ const TYPES: &[Type] = &[
     ),
     of_type(
         "sendmail",
-        "Mail by the sendmail of the node",
+        "Mail through the node's sendmail",
         "以節點的 sendmail 寄信",
         &[MAIL, SENDERS],
     ),
-    of_type("smtp", "Mail by a mail server", "以郵件伺服器寄信", &[SMTP, MAIL, SENDERS]),
+    of_type("smtp", "Mail through an SMTP server", "以郵件伺服器寄信", &[SMTP, MAIL, SENDERS]),
     of_type("webhook", "An HTTP request", "HTTP 請求", &[WEBHOOK, SENDERS]),
 ];
 
 const SENDERS: &[Rule] = &[Rule::new(
     "nodes",
     Kind::List(&Kind::Node),
-    "The nodes that send to it, for all others too; any node where the field is missing",
+    "The nodes that send to it on behalf of the cluster; any node if unset",
     "代表所有節點傳送的節點；未設定時為任一節點",
 )];
 
 const MAIL: &[Rule] = &[
-    Rule::new("mailto", Kind::List(&Kind::Text(EMAIL)), "Who gets the mail", "收件者").required(),
+    Rule::new("mailto", Kind::List(&Kind::Text(EMAIL)), "The recipients", "收件者").required(),
     Rule::new("from-address", Kind::Text(EMAIL), "The sender", "寄件者"),
     Rule::new("author", Kind::Text(LINE), "The name of the sender", "寄件者名稱").or("peerage"),
 ];
@@ -56,10 +56,10 @@ const SMTP: &[Rule] = &[
     Rule::new(
         "port",
         PORT,
-        "The port; 465, 587 or 25 by the mode",
+        "The port; defaults to 465, 587 or 25, depending on the mode",
         "連接埠；依加密方式為 465、587 或 25",
     ),
-    Rule::new("username", Kind::Text(LINE), "Who signs in", "登入的使用者"),
+    Rule::new("username", Kind::Text(LINE), "The user name", "登入的使用者"),
     Rule::new("password", Kind::Text(SECRET), "The password", "密碼").secret(),
 ];
 
@@ -71,7 +71,7 @@ const GOTIFY: &[Rule] = &[
 ];
 
 const WEBHOOK: &[Rule] = &[
-    Rule::new("url", Kind::Text(URL), "Where the request goes", "請求的網址").required(),
+    Rule::new("url", Kind::Text(URL), "The URL", "請求的網址").required(),
     Rule::new("method", Kind::Choice(&["post", "put", "get"]), "The method", "請求方法").required(),
     Rule::new("header", Kind::Named(&Kind::Text(LINE)), "The headers", "標頭"),
     Rule::new(
@@ -93,7 +93,7 @@ const MATCHER: &[Rule] = &[
     Rule::new(
         "target",
         Kind::List(&Kind::Document("notify", TARGETS)),
-        "Where they go",
+        "The targets to notify",
         "傳送目標",
     )
     .required(),

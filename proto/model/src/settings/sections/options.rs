@@ -5,7 +5,7 @@ use super::{Kind, Rule, Section, help};
 
 pub(super) const OPTIONS: Section = Section {
     name: "options",
-    help: help("What holds for the whole Data Center", "整個資料中心共用的選項"),
+    help: help("Cluster-wide options", "整個資料中心共用的選項"),
     id: None,
     fields: &[
         Rule::new(
@@ -17,13 +17,13 @@ pub(super) const OPTIONS: Section = Section {
         Rule::new(
             "language",
             Kind::Choice(LANGUAGES),
-            "The language of tools that ask for one",
+            "The default language of tools",
             "工具使用的語言",
         ),
         Rule::new(
             "keyboard",
             Kind::Choice(KEYBOARDS),
-            "The keyboard of consoles",
+            "The keyboard layout of consoles",
             "主控台的鍵盤配置",
         ),
         Rule::new(
@@ -48,38 +48,38 @@ pub(super) const OPTIONS: Section = Section {
         Rule::new(
             "mac_prefix",
             Kind::Text(MAC_PREFIX),
-            "What the MAC addresses of new guests begin with",
+            "The MAC address prefix of new guests",
             "新客體 MAC 位址的開頭",
         )
         .or("BC:24:11"),
         Rule::new(
             "next-id",
             Kind::Group(NEXT_ID),
-            "From which numbers new guests get their id",
+            "The ID range for new guests",
             "新客體編號的範圍",
         ),
         Rule::new(
             "migration",
             Kind::Group(MOVING),
-            "How guests move to another node",
+            "How guests are migrated to another node",
             "客體遷移到其他節點的方式",
         ),
         Rule::new(
             "replication",
             Kind::Group(MOVING),
-            "How copies of guests are brought to another node",
+            "How guests are replicated to another node",
             "客體複寫到其他節點的方式",
         ),
         Rule::new(
             "bwlimit",
             Kind::Group(BANDWIDTH),
-            "How fast data is copied at most, in KiB/s",
+            "Bandwidth limits, in KiB/s",
             "複製資料的速度上限（KiB/s）",
         ),
         Rule::new(
             "registered-tags",
             Kind::List(&Kind::Text(TAG)),
-            "Tags that only an administrator may give and take",
+            "Tags that only an administrator may add and remove",
             "只有管理員可以使用的標籤",
         ),
         Rule::new(
@@ -138,7 +138,7 @@ const MOVING: &[Rule] = &[
     Rule::new(
         "network",
         Kind::Text(NETWORK),
-        "The network over which the data goes",
+        "The network that carries the data",
         "傳輸資料的網路",
     ),
 ];
@@ -146,10 +146,10 @@ const MOVING: &[Rule] = &[
 const SPEED: Kind = Kind::Whole(0, i64::MAX);
 
 const BANDWIDTH: &[Rule] = &[
-    Rule::new("default", SPEED, "Where nothing else is said", "未另行指定時"),
+    Rule::new("default", SPEED, "The default limit", "未另行指定時"),
     Rule::new("restore", SPEED, "When a guest is restored", "還原客體時"),
-    Rule::new("migration", SPEED, "When a guest moves", "遷移客體時"),
-    Rule::new("clone", SPEED, "When a guest is copied", "複製客體時"),
+    Rule::new("migration", SPEED, "When a guest is migrated", "遷移客體時"),
+    Rule::new("clone", SPEED, "When a guest is cloned", "複製客體時"),
     Rule::new("move", SPEED, "When a disk moves to another storage", "磁碟移到其他儲存時"),
 ];
 
@@ -157,14 +157,14 @@ const TAG_ACCESS: &[Rule] = &[
     Rule::new(
         "user-allow",
         Kind::Choice(&["none", "list", "existing", "free"]),
-        "Which tags users may give",
+        "Which tags users may assign",
         "允許使用者使用的標籤",
     )
     .or("free"),
     Rule::new(
         "user-allow-list",
         Kind::List(&Kind::Text(TAG)),
-        "The tags where it is a list",
+        "The list of allowed tags",
         "清單中的標籤",
     ),
 ];

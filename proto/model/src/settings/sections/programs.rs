@@ -6,14 +6,14 @@ use super::{COMMENT, DISABLE, Kind, NODES, Rule, Section, help};
 
 pub(super) const CREDENTIALS: Section = Section {
     name: "credentials",
-    help: help("Secrets that systemd gives to units", "systemd 提供給單元的機密"),
+    help: help("Secrets that systemd passes to units", "systemd 提供給單元的機密"),
     id: Some(ID),
     fields: &[
         Rule::new("value", Kind::Text(SECRET), "The secret", "機密").required().secret(),
         Rule::new(
             "units",
             Kind::List(&Kind::Text(LINE)),
-            "The units that may have it, such as app.service; all where the field is missing",
+            "The units that may read it, such as app.service; all if unset",
             "可取得的單元，例如 app.service；未設定時為全部",
         ),
         NODES,
@@ -31,14 +31,14 @@ pub(super) const HOOKS: Section = Section {
         Rule::new(
             "run",
             Kind::Text(ID),
-            "The command, by its name in /etc/peerage/hands.toml of the node",
-            "命令；即節點的 /etc/peerage/hands.toml 中的名稱",
+            "The command, by its name in /etc/peerage/helper.toml of the node",
+            "命令；即節點的 /etc/peerage/helper.toml 中的名稱",
         )
         .required(),
         Rule::new(
             "paths",
             Kind::List(&Kind::Text(SETTING)),
-            "The documents that it is told of, with all below them; all where the field is missing",
+            "The documents to watch, including all below them; all if unset",
             "所關注的文件及其下所有文件；未設定時為全部",
         ),
         WAIT,
@@ -53,49 +53,50 @@ pub(super) const HOOKS: Section = Section {
 
 pub(super) const TEMPLATES: Section = Section {
     name: "templates",
-    help: help("Files that nodes make out of settings", "節點依設定產生的檔案"),
+    help: help("Files that nodes render from settings", "節點依設定產生的檔案"),
     id: Some(ID),
     fields: &[
         Rule::new(
             "text",
             Kind::Text(PROSE),
-            "What the file says, in the language of Jinja; `peerage guide using-settings` has examples",
+            "The file's contents, as a Jinja template; `peerage guide using-settings` has examples",
             "檔案內容（Jinja 語法）；範例見 `peerage guide using-settings`",
         )
         .required(),
         Rule::new(
             "file",
             Kind::Text(FILE),
-            "The file, in a folder that /etc/peerage/hands.toml of the node lists",
-            "檔案；其資料夾須列於節點的 /etc/peerage/hands.toml",
+            "The file, in a directory that /etc/peerage/helper.toml of the node lists",
+            "檔案；其資料夾須列於節點的 /etc/peerage/helper.toml",
         )
         .required(),
         Rule::new(
             "mode",
             Kind::Text(MODE),
-            "Who may read and write the file; 0600 where it holds secrets",
+            "The file mode; 0600 if it holds secrets",
             "檔案權限；含機密時為 0600",
         )
         .or("0644"),
-        Rule::new("owner", Kind::Text(LINE), "The user to whom it belongs", "擁有者").or("root"),
-        Rule::new("group", Kind::Text(LINE), "The group to which it belongs", "群組").or("root"),
+        Rule::new("owner", Kind::Text(LINE), "The owner of the file", "擁有者").or("root"),
+        Rule::new("group", Kind::Text(LINE), "The group of the file", "群組").or("root"),
         Rule::new(
             "secrets",
             Kind::List(&Kind::Text(SETTING)),
-            "The documents whose secrets the text gets; the node must allow that for the folder",
+            "The documents whose secrets the template may use; the node must allow that for the \
+             directory",
             "內文可取得其機密的文件；資料夾須經節點允許",
         ),
         Rule::new(
             "check",
             Kind::Text(ID),
-            "The command that must agree with the new file, by its name in hands.toml",
-            "須先通過的檢查命令；hands.toml 中的名稱",
+            "The command that validates the new file, by its name in helper.toml",
+            "須先通過的檢查命令；helper.toml 中的名稱",
         ),
         Rule::new(
             "reload",
             Kind::Text(ID),
-            "The command that is run when the file has changed, by its name in hands.toml",
-            "檔案變更後執行的命令；hands.toml 中的名稱",
+            "The command that is run when the file has changed, by its name in helper.toml",
+            "檔案變更後執行的命令；helper.toml 中的名稱",
         ),
         WAIT,
         WAIT_MAX,
@@ -110,7 +111,7 @@ pub(super) const TEMPLATES: Section = Section {
 const WAIT: Rule = Rule::new(
     "wait",
     Kind::Whole(0, 3600),
-    "How long nothing may change before it is done, in seconds",
+    "Seconds without further changes before it runs",
     "執行前須維持不變的秒數",
 )
 .or("1");
@@ -118,7 +119,7 @@ const WAIT: Rule = Rule::new(
 const WAIT_MAX: Rule = Rule::new(
     "wait-max",
     Kind::Whole(0, 86_400),
-    "After how long it is done though the changes go on, in seconds",
+    "The maximum delay while changes continue, in seconds",
     "持續變更時最長等待的秒數",
 )
 .or("10");
@@ -126,7 +127,7 @@ const WAIT_MAX: Rule = Rule::new(
 const SPLAY: Rule = Rule::new(
     "splay",
     Kind::Whole(0, 86_400),
-    "Over how many seconds the nodes are spread, so that not all do it at once",
+    "Seconds over which the nodes are spread, so that they do not all run it at once",
     "各節點錯開執行的秒數",
 )
 .or("0");

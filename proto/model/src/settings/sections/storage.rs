@@ -5,13 +5,13 @@ use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, help, of_t
 
 pub(super) const STORAGE: Section = Section {
     name: "storage",
-    help: help("Where guests, images and backups lie", "客體、映像與備份存放的位置"),
+    help: help("Storage for guests, images and backups", "客體、映像與備份存放的位置"),
     id: Some(ID),
     fields: &[
         Rule::new(
             "content",
             Kind::List(&Kind::Choice(CONTENT)),
-            "What may be kept there",
+            "The allowed content types",
             "可存放的內容",
         ),
         NODES,
@@ -19,7 +19,7 @@ pub(super) const STORAGE: Section = Section {
         Rule::new(
             "bwlimit",
             Kind::Whole(0, i64::MAX),
-            "How fast data is copied at most, in KiB/s",
+            "The bandwidth limit, in KiB/s",
             "複製資料的速度上限（KiB/s）",
         ),
         COMMENT,
@@ -33,44 +33,44 @@ const CONTENT: &[&str] =
 const TYPES: &[Type] = &[
     of_type(
         "btrfs",
-        "A folder on a local Btrfs",
+        "A directory on a local Btrfs",
         "本機 Btrfs 上的資料夾",
         &[PATH, SHARED, BTRFS, MOUNT_POINT, KEEP],
     ),
     of_type(
         "cephfs",
-        "A file system of Ceph",
+        "A CephFS file system",
         "Ceph 檔案系統",
         &[PATH, CEPHFS, CEPH, FOLDERS, KEEP],
     ),
     of_type(
         "cifs",
-        "A share of Windows or Samba (SMB)",
+        "An SMB/CIFS share",
         "Windows 或 Samba（SMB）共用",
         &[PATH, SERVER, CIFS, MOUNT_OPTIONS, FOLDERS, KEEP],
     ),
     of_type(
         "dir",
-        "A folder of the host",
+        "A directory on the host",
         "主機上的資料夾",
         &[PATH, SHARED, MOUNT_POINT, FOLDERS, KEEP],
     ),
-    of_type("iscsi", "A target of iSCSI", "iSCSI 目標", &[ISCSI]),
-    of_type("lvm", "A volume group of LVM", "LVM 磁碟區群組", &[VOLUME_GROUP, SHARED, LVM]),
-    of_type("lvmthin", "A thin pool of LVM", "LVM 精簡集區", &[VOLUME_GROUP, THIN_POOL]),
+    of_type("iscsi", "An iSCSI target", "iSCSI 目標", &[ISCSI]),
+    of_type("lvm", "An LVM volume group", "LVM 磁碟區群組", &[VOLUME_GROUP, SHARED, LVM]),
+    of_type("lvmthin", "An LVM-Thin pool", "LVM 精簡集區", &[VOLUME_GROUP, THIN_POOL]),
     of_type(
         "nfs",
-        "An export of an NFS server",
+        "An NFS export",
         "NFS 伺服器的匯出",
         &[PATH, SERVER, NFS, MOUNT_OPTIONS, FOLDERS, KEEP],
     ),
     of_type("pbs", "A Proxmox Backup Server", "Proxmox Backup Server", &[SERVER, PBS, KEEP]),
-    of_type("rbd", "A pool of Ceph's block devices", "Ceph 區塊裝置集區", &[RBD, CEPH]),
-    of_type("zfspool", "A pool or dataset of ZFS", "ZFS 集區或資料集", &[ZFS]),
+    of_type("rbd", "A Ceph RBD pool", "Ceph 區塊裝置集區", &[RBD, CEPH]),
+    of_type("zfspool", "A ZFS pool or dataset", "ZFS 集區或資料集", &[ZFS]),
 ];
 
 const PATH: &[Rule] =
-    &[Rule::new("path", Kind::Text(FOLDER), "The folder on the node", "節點上的資料夾")
+    &[Rule::new("path", Kind::Text(FOLDER), "The directory on the node", "節點上的資料夾")
         .required()
         .fixed()];
 
@@ -80,7 +80,7 @@ const SERVER: &[Rule] =
 const SHARED: &[Rule] = &[Rule::new(
     "shared",
     Kind::Switch,
-    "All nodes see the same data there. This only says so; it shares nothing",
+    "Mark it as having the same contents on all nodes. This does not share it",
     "所有節點看到相同的資料。此欄位只作標示，不會建立共用",
 )
 .or("false")];
@@ -121,7 +121,7 @@ const FOLDERS: &[Rule] = &[
     Rule::new(
         "content-dirs",
         Kind::Named(&Kind::Text(LINE)),
-        "The folder of each kind of content",
+        "The subdirectory for each content type",
         "各類內容的資料夾",
     ),
     Rule::new(
@@ -134,14 +134,14 @@ const FOLDERS: &[Rule] = &[
     Rule::new(
         "create-base-path",
         Kind::Switch,
-        "Make the folder where it is missing",
+        "Create the directory if it is missing",
         "資料夾不存在時建立",
     )
     .or("true"),
     Rule::new(
         "create-subdirs",
         Kind::Switch,
-        "Make the folders of the content",
+        "Create the subdirectories for the content types",
         "建立各類內容的資料夾",
     )
     .or("true"),
@@ -150,7 +150,7 @@ const FOLDERS: &[Rule] = &[
 const COUNT: Kind = Kind::Whole(0, i64::MAX);
 
 const KEEP: &[Rule] = &[
-    Rule::new("prune-backups", Kind::Group(PRUNE), "How many backups stay", "保留的備份數"),
+    Rule::new("prune-backups", Kind::Group(PRUNE), "Backup retention", "保留的備份數"),
     Rule::new(
         "max-protected-backups",
         Kind::Whole(-1, i64::MAX),
@@ -160,8 +160,8 @@ const KEEP: &[Rule] = &[
 ];
 
 const PRUNE: &[Rule] = &[
-    Rule::new("keep-all", Kind::Switch, "All of them", "全部"),
-    Rule::new("keep-last", COUNT, "The last ones", "最近的備份"),
+    Rule::new("keep-all", Kind::Switch, "Keep all backups", "全部"),
+    Rule::new("keep-last", COUNT, "Keep this many of the latest backups", "最近的備份"),
     Rule::new("keep-hourly", COUNT, "One backup per hour, for this many hours", "每小時一份"),
     Rule::new("keep-daily", COUNT, "One backup per day, for this many days", "每日一份"),
     Rule::new("keep-weekly", COUNT, "One backup per week, for this many weeks", "每週一份"),
@@ -170,17 +170,17 @@ const PRUNE: &[Rule] = &[
 ];
 
 const NFS: &[Rule] =
-    &[Rule::new("export", Kind::Text(FOLDER), "What the server exports", "伺服器匯出的路徑")
+    &[Rule::new("export", Kind::Text(FOLDER), "The exported path", "伺服器匯出的路徑")
         .required()
         .fixed()];
 
 const CIFS: &[Rule] = &[
     Rule::new("share", Kind::Text(LINE), "The name of the share", "共用名稱").required().fixed(),
-    Rule::new("subdir", Kind::Text(FOLDER), "A folder in the share", "共用中的資料夾"),
+    Rule::new("subdir", Kind::Text(FOLDER), "A subdirectory of the share", "共用中的資料夾"),
     Rule::new(
         "username",
         Kind::Text(LINE),
-        "Who signs in; a guest where it is missing",
+        "The user name; guest access if unset",
         "登入的使用者；未設定時為訪客",
     ),
     Rule::new("password", Kind::Text(SECRET), "The password", "密碼").secret(),
@@ -201,13 +201,13 @@ const CEPH: &[Rule] = &[
         "The monitors of the Ceph cluster",
         "Ceph 叢集的監控節點",
     ),
-    Rule::new("username", Kind::Text(LINE), "The user of Ceph", "Ceph 使用者").or("admin"),
+    Rule::new("username", Kind::Text(LINE), "The Ceph user", "Ceph 使用者").or("admin"),
     Rule::new("keyring", Kind::Text(SECRET), "The key of the user", "使用者的金鑰").secret(),
 ];
 
 const CEPHFS: &[Rule] = &[
     Rule::new("fs-name", Kind::Text(LINE), "The name of the file system", "檔案系統名稱"),
-    Rule::new("subdir", Kind::Text(FOLDER), "A folder in the file system", "檔案系統中的資料夾"),
+    Rule::new("subdir", Kind::Text(FOLDER), "A subdirectory of the file system", "檔案系統中的資料夾"),
     Rule::new("fuse", Kind::Switch, "Mount it by FUSE instead of the kernel", "以 FUSE 掛載")
         .or("false"),
 ];
@@ -217,7 +217,7 @@ const RBD: &[Rule] = &[
     Rule::new(
         "data-pool",
         Kind::Text(LINE),
-        "The pool for the data, where it is another one",
+        "The data pool, if it differs",
         "存放資料的集區（若不同）",
     ),
     Rule::new("namespace", Kind::Text(LINE), "The namespace in the pool", "集區中的命名空間"),
@@ -245,7 +245,7 @@ const LVM: &[Rule] = &[
     Rule::new(
         "saferemove_throughput",
         Kind::Whole(1, i64::MAX),
-        "How fast that is done, in bytes a second",
+        "The overwrite speed, in bytes per second",
         "覆寫速度（位元組／秒）",
     ),
     Rule::new(
@@ -270,7 +270,7 @@ const ZFS: &[Rule] = &[
         "The block size of new volumes, such as 16k",
         "新磁碟區的區塊大小，例如 16k",
     ),
-    Rule::new("sparse", Kind::Switch, "Take room only as it is used", "使用時才配置空間")
+    Rule::new("sparse", Kind::Switch, "Use thin provisioning", "使用時才配置空間")
         .or("false"),
     Rule::new("mountpoint", Kind::Text(FOLDER), "Where the dataset is mounted", "資料集的掛載點"),
 ];
@@ -293,7 +293,7 @@ const PBS: &[Rule] = &[
         .fixed(),
     Rule::new("namespace", Kind::Text(LINE), "The namespace in it", "其中的命名空間"),
     Rule::new("port", PORT, "The port of the server", "伺服器的連接埠").or("8007"),
-    Rule::new("username", Kind::Text(LINE), "Who signs in", "登入的使用者"),
+    Rule::new("username", Kind::Text(LINE), "The user name", "登入的使用者"),
     Rule::new(
         "password",
         Kind::Text(SECRET),

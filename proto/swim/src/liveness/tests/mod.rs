@@ -281,7 +281,7 @@ fn a_host_that_stalls_while_it_waits_for_an_answer_accuses_nobody() {
             core.timers.is_set(Alarm::About(id(1), Step::AskWatched))
         };
         net.broken = vec![(0, 1)];
-        net.until(SECOND, waits).expect("it sends a beat all the time");
+        net.until(SECOND, waits).expect("it sends heartbeats continuously");
         net.freeze(0);
         net.broken.clear();
         net.run(400 * MS);

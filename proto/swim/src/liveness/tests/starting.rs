@@ -151,7 +151,7 @@ fn first_meetings_are_told_together_and_other_news_do_not_wait_for_them() {
     node.meet(42..=42, 10 * MS);
     node.hear(2, 2);
     node.run(MS);
-    assert_eq!(node.rounds_of_news().len(), 1, "a restart is told at once");
+    assert_eq!(node.rounds_of_news().len(), 1, "a restart is gossiped at once");
 }
 
 #[test]

@@ -108,7 +108,7 @@ fn a_ca_whose_terms_have_no_web_address_issues_certificates() {
 
 #[track_caller]
 fn account_when(agent: &Agent, right: impl Fn(&AcmeAccount) -> bool) -> AcmeAccount {
-    watch("the account stands so", LATER, || {
+    watch("the account reaches the expected state", LATER, || {
         let account =
             serde_json::from_value(agent.client().get("acme/accounts/ca").unwrap()).unwrap();
         if right(&account) { Ok(account) } else { Err(format!("{account:?}")) }

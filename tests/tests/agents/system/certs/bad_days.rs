@@ -102,7 +102,7 @@ fn a_name_that_fails_is_tried_three_times(site: &Site) {
 fn one_429_pauses_all(site: &Site) {
     let _trap = site.front.once(Call::NewOrder, &host("first"), Mishap::RateLimit(PAUSE_SECONDS));
     site.add("first", json!({"nodes": ["pve-1"]}));
-    site.fleet[0].cert_when("first", "tells the CA's words", |cert| {
+    site.fleet[0].cert_when("first", "shows the CA's error", |cert| {
         cert.why.as_ref().is_some_and(|why| why.contains(Front::RATE_LIMITED))
     });
 

@@ -31,7 +31,7 @@ fn hosts_that_reboot_come_back_as_who_they_were() {
     site[2].up();
     site.all_see_all();
     let told = || site[0].told("stopped", "pve-3");
-    until("a host that goes down says goodbye", SOON, told, |told| !told.is_empty());
+    until("a rebooting host sends a leave message", SOON, told, |told| !told.is_empty());
 
     site.iter_mut().for_each(Host::reboot);
     site.iter_mut().for_each(Host::up);
@@ -112,7 +112,7 @@ fn a_host_that_stalls_is_not_called_down_and_one_that_was_paused_comes_back() {
     for other in &site[..2] {
         let back = || other.told("alive", "pve-3");
         let same = |told: &Vec<String>| told.last().is_some_and(|told| told.contains("same boot"));
-        until("it is told as back", SOON, back, same);
+        until("its return is reported", SOON, back, same);
     }
     assert_eq!(paused.unit("MainPID"), agent, "the watchdog let it live");
 }
@@ -128,7 +128,7 @@ fn a_restart_of_agent_after_agent_loses_nothing_and_each_says_goodbye() {
         writer.gets_on_by(10);
         host.shell("systemctl restart peerage");
         let goodbye = || other.told("stopped", host.name());
-        until("its goodbye is heard", SOON, goodbye, |told| !told.is_empty());
+        until("its leave message is received", SOON, goodbye, |told| !told.is_empty());
         site.all_see_all();
         writer.gets_on_by(10);
         acknowledged.extend(writer.stop());

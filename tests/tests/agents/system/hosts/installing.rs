@@ -81,7 +81,7 @@ fn ten_hosts_join_by_a_pasted_token_or_by_themselves() {
     site.all_read("storages/nas1", &json!({ "server": "10.0.0.9" }));
     let journal = || founder.journal(&["--priority=info"]);
     let joined = |said: &String| said.contains("pve-10 joined, admitted by");
-    until("the journal tells of it", SOON, journal, joined);
+    until("the journal records the join", SOON, journal, joined);
     assert_eq!(founder.journal(&["--priority=err"]), "");
 }
 

@@ -55,7 +55,7 @@ fn a_removed_package_leaves_the_node_and_a_purged_one_nothing_but_its_user() {
 
     second.run(&["dpkg", "--remove", "peerage"]).exits(0);
     let seen = || first.told("stopped", "pve-2");
-    until("the removal said goodbye", SOON, seen, |told| !told.is_empty());
+    until("the agent stopped gracefully", SOON, seen, |told| !told.is_empty());
     second.shell("! test -e /usr/bin/peerage && ! systemctl --quiet is-active peerage");
     second.shell("test -s /var/lib/peerage/journal && test -e /etc/peerage/peerage.toml");
 

@@ -91,8 +91,8 @@ fn no_storage_hides_files_or_leads_root_out_of_the_listed_folder() {
         ("link", format!("{nfs} path=/mnt/link"), "no link is followed"),
         ("full", format!("{nfs} path=/mnt/full"), "it is not empty"),
         ("own", format!("{nfs} path=/mnt/own"), "mounts something at /mnt/own by itself"),
-        ("suid", format!("{nfs} path=/mnt/suid options=suid"), "cannot give the mount option"),
-        ("lure", format!("{nfs} path=/mnt/lure"), "template/iso cannot be made"),
+        ("suid", format!("{nfs} path=/mnt/suid options=suid"), "is not allowed in this form"),
+        ("lure", format!("{nfs} path=/mnt/lure"), "template/iso cannot be created"),
         ("twin", format!("{nfs} path=/mnt/lure"), "storage/lure has the folder"),
         ("disk", "type=dir path=/mnt/disk is_mountpoint=yes".into(), "nothing is mounted"),
     ] {

@@ -46,7 +46,7 @@ impl Writer {
     pub(crate) fn gets_on_by(&self, more: usize) {
         let count = || self.acknowledged.load(Ordering::Relaxed);
         let enough = count() + more;
-        until(&format!("{} gets on", self.prefix), LATER, count, |count| *count >= enough);
+        until(&format!("{} makes progress", self.prefix), LATER, count, |count| *count >= enough);
     }
 
     /// Stops the writer and returns the acknowledged paths.

@@ -47,7 +47,7 @@ const ALIKE_WITHIN: Duration = Duration::from_secs(90);
 
 /// Strings that the intruder's audit log must contain. These attacks run first, since random
 /// selection might never pick them.
-const TRACES: [&str; 4] = ["gave ", "made the invitation", "let guest", OWN];
+const TRACES: [&str; 4] = ["gave ", "made the invitation", "admitted guest", OWN];
 
 #[test]
 fn an_owned_host_harms_no_other_and_what_it_did_is_taken_back() {
@@ -69,7 +69,7 @@ fn an_owned_host_harms_no_other_and_what_it_did_is_taken_back() {
         let late = fleet.iter().find(|agent| !knows(agent));
         late.map_or(Ok(()), |agent| Err(agent.members())).inspect_err(|_| intruder.repeats())
     });
-    eventually("its first deeds are listed", LATER, || {
+    eventually("its first attacks are in the audit log", LATER, || {
         is_all_listed(&fleet[1], &id).inspect_err(|_| intruder.repeats())
     });
 
@@ -137,7 +137,7 @@ fn go_on(intruder: &mut Intruder, fleet: &Fleet, verdicts: &mut Verdicts, mut di
         let striking = scope.spawn(|| {
             yield_to_others();
             while begun.elapsed() < lasts && !is_over.load(Ordering::Relaxed) {
-                intruder.strike(*dice.pick(&deeds).expect("there are deeds of that name"));
+                intruder.strike(*dice.pick(&deeds).expect("PEERAGE_DEEDS names a known attack"));
                 thread::sleep(Duration::from_millis(dice.below(REST_MS_MAX)));
             }
             // Removal must work even if the intruder refuses connections.
